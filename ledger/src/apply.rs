@@ -52,7 +52,6 @@ use crate::state::{Auction, Author, Phase, State};
 
 pub(crate) use containers::MAX_CONTAINERS;
 pub(crate) use evidence::{EVIDENCE_WINDOW, sentence};
-pub(crate) use seats::MAX_SEAT_CHANGES;
 pub(crate) use volumes::MAX_KEPT;
 
 /// A state on its way through one block.

@@ -62,7 +62,7 @@ impl Accepted {
 }
 
 /// The block of a recovery, where the former validators' ledger ends.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, thiserror::Error)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize, thiserror::Error)]
 #[error("block {height} is a recovery, which no quorum vouches for; its hash is {block}")]
 #[non_exhaustive]
 pub struct Break {

@@ -6,7 +6,6 @@ use godwit_protocol::bounded::List;
 use godwit_protocol::seats::{Seating, Willingness};
 use godwit_protocol::{Millis, OperatorId, SiteId, Time};
 
-use crate::apply::MAX_SEAT_CHANGES;
 use crate::light::validator_chain::reseat;
 use crate::refusal::Refusal;
 use crate::state::State;
@@ -44,10 +43,10 @@ pub struct Seats<'a, F> {
     see: F,
 }
 
-/// Whether the mesh has made all the changes that it may make by itself.
+/// Whether the mesh has made all the changes that it may make by itself. Only rules 4 have that limit.
 #[must_use]
 pub fn are_used_up(state: &State) -> bool {
-    state.wanted_validators() > 0 && state.charter().seat_changes >= MAX_SEAT_CHANGES
+    state.wanted_validators() > 0 && state.has_used_up_seat_changes()
 }
 
 impl<'a, F: Fn(&SiteId) -> Sighting> Seats<'a, F> {

@@ -28,6 +28,8 @@ use godwit_protocol::{
 
 use crate::block::{Block, Certificate, Committed, precommit_bytes};
 use crate::genesis::{Genesis, VersionedGenesis};
+use crate::light::certified_record::CertifiedRecord;
+use crate::light::validator_chain::link;
 use crate::merkle::records_root;
 use crate::record::{Record, SignedRecord, VerifiedRecord, record_id};
 use crate::refusal::Refusal;
@@ -198,6 +200,22 @@ impl Mesh {
         let proposal = MeshProposal { epoch: self.state.membership_epoch(), change, attributes: Attributes::default() };
         let sign = |n: &u8| Signed::sign(&self.state.mesh(), &key(*n), proposal.clone()).expect("small").into_signed();
         Message::Amend(Amendment { approvals: List::first(approvers.iter().map(sign)), proposal })
+    }
+
+    /// Gives site 4 a seat and takes it away again, in so many blocks, and then commits a block that changes no validator.
+    /// Returns the links of those changes.
+    pub fn change_validators(&mut self, times: usize) -> Vec<CertifiedRecord> {
+        self.signers = vec![0, 1, 2, 3];
+        let mut put = |changed: Member| {
+            let change = self.membership(self.state.membership_epoch(), Change::Put(changed), &self.signers);
+            self.say(0, change);
+            link(self.chain.last().expect("a block"), self.state.validators_hash())
+        };
+        let roles = [Role::Validator, Role::Member].into_iter().cycle().take(times);
+        let links: Vec<_> = roles.filter_map(|role| put(member(4, role))).collect();
+        let name = Text::clipped(&format!("after-{:?}", links.last().map(|link| link.header.height.0)));
+        put(Member { name, ..member(5, Role::Observer) });
+        links
     }
 
     /// Four validators and these.

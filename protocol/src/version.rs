@@ -59,6 +59,9 @@ pub const USER_RULES: u16 = 4;
 /// The first rules under which sites take turns to reboot.
 pub const REBOOT_RULES: u16 = 5;
 
+/// The first rules under which seats pass on without a limit on the number of changes. Their ration in time stays.
+pub const LASTING_SEAT_RULES: u16 = 5;
+
 /// The first rules under which a resumed rollout keeps the failures of members that get no new trial.
 pub const KEPT_FAILURE_RULES: u16 = 5;
 

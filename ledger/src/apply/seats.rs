@@ -4,6 +4,7 @@
 
 use godwit_protocol::record::membership::{Change, MAX_VALIDATORS, Member, Role};
 use godwit_protocol::seats::Seating;
+use godwit_protocol::version::LASTING_SEAT_RULES;
 use godwit_protocol::{Event, Millis, OperatorId, SiteId, Time};
 
 use super::Work;
@@ -12,8 +13,8 @@ use crate::light::validator_chain::reseat;
 use crate::refusal::Refusal;
 use crate::state::State;
 
-/// Half of the changes that a proof spans. The other half is left to the admins.
-pub const MAX_SEAT_CHANGES: u16 = 256;
+/// The limit of rules 4: half of the changes that their releases can follow. The other half is left to the admins.
+const MAX_SEAT_CHANGES: u16 = 256;
 
 /// The mesh makes so many changes at once, and then one in each interval.
 const BURST: u64 = 16;
@@ -51,8 +52,12 @@ impl State {
         }
     }
 
+    pub(crate) fn has_used_up_seat_changes(&self) -> bool {
+        self.rules() < LASTING_SEAT_RULES && self.charter().seat_changes >= MAX_SEAT_CHANGES
+    }
+
     pub(crate) fn check_seat_allowance(&self, at: Time) -> Result<(), Refusal> {
-        if self.charter().seat_changes >= MAX_SEAT_CHANGES {
+        if self.has_used_up_seat_changes() {
             return Err(Refusal::Seating("they have made all the changes that a proof has room for"));
         }
         if self.charter().seats_spent_until.since(at).0 > (BURST - 1) * INTERVAL.0 {
@@ -65,7 +70,7 @@ impl State {
 impl Work {
     pub(super) fn seat(&mut self, seating: &Seating) {
         let (at, charter) = (self.at, self.state.charter_mut());
-        charter.seat_changes += 1;
+        charter.seat_changes = charter.seat_changes.saturating_add(1);
         charter.seats_spent_until = charter.seats_spent_until.max(at).after(INTERVAL);
         let validators = self.state.validators().to_vec();
         self.await_leases_of(&validators);

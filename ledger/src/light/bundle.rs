@@ -5,15 +5,19 @@
 //!  magic (8) │ version (1) │ canonical bytes of: genesis, validator chain, header, certificate, inclusion, record
 //! ```
 //!
+//! Version 2 is only for a validator chain that version 1 cannot hold. It has the genesis, each link and the record in frames
+//! of their own: `length (4) │ canonical bytes`.
+//!
 //! `docs/proof-format.md` specifies it byte by byte and `tests/golden/` has examples, for independent verifiers.
 //! [`super::validator_chain`] states the trust assumptions. The verifier must compare the mesh id with one that it
 //! trusts.
 
+use godwit_protocol::bounded::List;
 use godwit_protocol::{Hash, Malformed, MeshId, Message, RecordId, SiteId, Time, decode, encode};
 use serde::{Deserialize, Serialize};
 
 use super::certified_record::{BadAttested, CertifiedRecord};
-use super::validator_chain::{BadLineage, ValidatorChain};
+use super::validator_chain::{BadLineage, MAX_UNPAGED_LINKS, ValidatorChain};
 use crate::block::Height;
 use crate::genesis::{Genesis, VersionedGenesis};
 use crate::recover::{Accepted, Break};
@@ -24,7 +28,10 @@ pub const MAGIC: [u8; 8] = *b"GDWPROOF";
 /// The format's version, the byte behind [`MAGIC`].
 pub const VERSION: u8 = 1;
 
-/// The largest proof: what the codec takes, and its head.
+/// The version of a proof whose validator chain is too long for [`VERSION`].
+pub const FRAMED_VERSION: u8 = 2;
+
+/// The largest proof of version 1: what the codec takes, and its head.
 pub const MAX_BUNDLE: usize = MAGIC.len() + 1 + godwit_protocol::codec::LIMIT;
 
 /// A record with everything needed to verify it from the genesis.
@@ -45,7 +52,7 @@ pub enum BadBundle {
     #[error("this is no proof: it does not begin with `GDWPROOF`")]
     Magic,
     /// It was written by another program than this one.
-    #[error("it has version {0} of the format; this is version {VERSION}")]
+    #[error("it has version {0} of the format; the newest known here is {FRAMED_VERSION}")]
     Version(u8),
     /// It is cut off, or was changed.
     #[error("it is damaged")]
@@ -94,12 +101,30 @@ impl Bundle {
     /// As a file.
     ///
     /// # Errors
-    /// [`Malformed`] if the validators have changed too often for one proof.
+    /// [`Malformed`] if a part exceeds the codec's limit.
     pub fn to_bytes(&self) -> Result<Vec<u8>, Malformed> {
-        let mut bytes = MAGIC.to_vec();
-        bytes.push(VERSION);
-        bytes.extend(encode(self)?);
+        if self.lineage.links.len() <= MAX_UNPAGED_LINKS
+            && let Ok(body) = encode(self)
+        {
+            return Ok([&MAGIC[..], &[VERSION], &body].concat());
+        }
+        let mut bytes = [&MAGIC[..], &[FRAMED_VERSION]].concat();
+        let records = self.lineage.links.iter().chain([&self.attested]).map(encode);
+        for frame in std::iter::once(encode(&self.genesis)).chain(records) {
+            let frame = frame?;
+            bytes.extend(u32::try_from(frame.len()).map_err(|_| Malformed::TooLong(frame.len()))?.to_be_bytes());
+            bytes.extend(frame);
+        }
         Ok(bytes)
+    }
+
+    fn from_frames(mut rest: &[u8]) -> Result<Self, Malformed> {
+        let genesis = decode(next_frame(&mut rest)?)?;
+        let (mut links, mut attested) = (Vec::new(), decode(next_frame(&mut rest)?)?);
+        while !rest.is_empty() {
+            links.push(std::mem::replace(&mut attested, decode(next_frame(&mut rest)?)?));
+        }
+        Ok(Self { genesis, lineage: ValidatorChain { links: List::first(links) }, attested })
     }
 
     /// From a file; nothing in it is believed.
@@ -108,7 +133,13 @@ impl Bundle {
     /// [`BadBundle`] if it is none.
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, BadBundle> {
         let (version, body) = bytes.strip_prefix(&MAGIC).and_then(<[u8]>::split_first).ok_or(BadBundle::Magic)?;
-        if *version == VERSION { Ok(decode(body)?) } else { Err(BadBundle::Version(*version)) }
+        let bundle: Self = match *version {
+            VERSION => decode(body)?,
+            FRAMED_VERSION => Self::from_frames(body)?,
+            other => return Err(BadBundle::Version(other)),
+        };
+        // The length of its chain decides a proof's version, so that it has one form.
+        if bundle.to_bytes()? == bytes { Ok(bundle) } else { Err(Malformed::NotCanonical.into()) }
     }
 
     /// What it proves of the mesh that it names.
@@ -146,6 +177,16 @@ impl Bundle {
             recoveries: validators.recoveries().to_vec(),
         })
     }
+}
+
+fn next_frame<'a>(rest: &mut &'a [u8]) -> Result<&'a [u8], Malformed> {
+    let bytes: &'a [u8] = rest;
+    let split = bytes
+        .split_first_chunk()
+        .and_then(|(length, after)| after.split_at_checked(u32::from_be_bytes(*length) as usize));
+    let (frame, after) = split.ok_or_else(|| Malformed::Invalid("it ends early".to_owned()))?;
+    *rest = after;
+    Ok(frame)
 }
 
 #[cfg(test)]

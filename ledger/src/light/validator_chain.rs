@@ -25,7 +25,7 @@ use godwit_protocol::record::evidence::Penalty;
 use godwit_protocol::record::membership::{Change, Role};
 use godwit_protocol::seats::Seating;
 use godwit_protocol::version::{NEWEST_RULES, SEAT_RULES, supports};
-use godwit_protocol::{Hash, MeshId, Message, SiteId};
+use godwit_protocol::{Hash, MeshId, Message, SiteId, encode};
 use serde::{Deserialize, Serialize};
 
 use super::certified_record::{BadAttested, CertifiedRecord};
@@ -36,9 +36,27 @@ use crate::quorum::Quorum;
 use crate::recover::{self, Accepted, Break, recovery_in, recovery_of};
 use crate::state::State;
 
-/// Changes of the validators in one lineage. At 4 validators a link has some 2 KB, at 31 some 8: so many fit into what the
-/// codec takes.
-pub const MAX_LINKS: usize = 512;
+/// The bound of a [`ValidatorChain`], which no mesh reaches. The codec bounds each message, and a long chain travels in
+/// [pages](first_page).
+pub const MAX_LINKS: usize = u32::MAX as usize;
+
+/// The most links that the releases up to 0.3.0 decode. At 4 validators a link has some 2 KB, at 31 some 8.
+pub const MAX_UNPAGED_LINKS: usize = 512;
+
+/// The bytes after which a page takes no further link.
+const PAGE_BYTES: usize = 256 * 1024;
+
+/// The links that one message carries: at most `most`, and no more than a slow connection delivers in seconds.
+#[must_use]
+pub fn first_page(links: &[CertifiedRecord], most: usize) -> &[CertifiedRecord] {
+    let mut bytes = 0;
+    let fitting = links.iter().take(most).take_while(|link| {
+        let has_room = bytes < PAGE_BYTES;
+        bytes += encode(*link).map_or(PAGE_BYTES, |encoded| encoded.len());
+        has_room
+    });
+    &links[..fitting.count()]
+}
 
 /// The sorted validators after a block with this record. A block has one at most that changes them.
 ///
@@ -131,7 +149,7 @@ pub fn link(committed: &Committed, after: Hash) -> Option<CertifiedRecord> {
 }
 
 /// The validator set that decides the heights after a given one, until the next change.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Validators {
     mesh: MeshId,
     /// The height that made them so; 0 for the genesis.
@@ -270,14 +288,17 @@ impl Validators {
         certificate.check(header, &self.sites).map_err(Undecided::Certificate)
     }
 
-    /// Checks that these are the validators of a header's height.
-    fn check_header(&self, header: &Header) -> Result<(), Undecided> {
+    /// Checks that a header belongs to this mesh, and follows known rules.
+    fn check_origin(&self, header: &Header) -> Result<(), Undecided> {
         if !supports(header.rules) {
             return Err(Undecided::Rules(header.rules));
         }
-        if header.mesh != self.mesh {
-            return Err(Undecided::Mesh(header.mesh));
-        }
+        if header.mesh == self.mesh { Ok(()) } else { Err(Undecided::Mesh(header.mesh)) }
+    }
+
+    /// Checks that these are the validators of a header's height.
+    fn check_header(&self, header: &Header) -> Result<(), Undecided> {
+        self.check_origin(header)?;
         if header.height <= self.since {
             return Err(Undecided::Height { since: self.since, got: header.height });
         }
@@ -301,18 +322,30 @@ impl Validators {
     /// [`BadLink`] says what is wrong with it.
     pub fn follow_accepting(&self, link: &CertifiedRecord, accepted: &Accepted) -> Result<Self, BadLink> {
         let (header, message) = (&link.header, &link.record.body.message);
-        let mut next = Self { since: header.height, sites: after(&self.sites, message), ..self.clone() };
-        let Some(recovery) = recovery_of(message) else {
-            link.check(self)?;
-            return if next.sites == self.sites { Err(BadLink::Idle) } else { Ok(next) };
-        };
-        self.check_header(header).map_err(BadAttested::Undecided)?;
+        if recovery_of(message).is_some() {
+            self.check_header(header).map_err(BadAttested::Undecided)?;
+            return self.skip_to_recovery(link, accepted);
+        }
+        link.check(self)?;
+        let next = Self { since: header.height, sites: after(&self.sites, message), ..self.clone() };
+        if next.sites == self.sites { Err(BadLink::Idle) } else { Ok(next) }
+    }
+
+    /// The validators after an accepted recovery, without the links before it. Those add nothing to its proof, because the
+    /// former validators have not signed it. The caller checks that it does not lead back behind another recovery.
+    ///
+    /// # Errors
+    /// [`BadLink`] says what is wrong with it.
+    pub fn skip_to_recovery(&self, link: &CertifiedRecord, accepted: &Accepted) -> Result<Self, BadLink> {
+        let (header, recovery) = (&link.header, recovery_of(&link.record.body.message).ok_or(BadLink::Idle)?);
+        self.check_origin(header).map_err(BadAttested::Undecided)?;
         let signed = recover::check_signed(header, &link.certificate, &recovery.plan);
         signed.map_err(|bad| BadAttested::Undecided(Undecided::Certificate(bad)))?;
         link.check_included()?;
         if !accepted.has(header, recovery) {
             return Err(BadLink::Recovery(Break::at(header)));
         }
+        let mut next = Self { since: header.height, sites: recovery.plan.validators.to_vec(), ..self.clone() };
         next.recoveries.push(Break::at(header));
         Ok(next)
     }

@@ -51,7 +51,8 @@ impl Replica {
         if !self.archives && (self.catch_up.is_far_behind(own) || self.catch_up.is_cut_off(own)) {
             let further = self.catch_up.further(own, now);
             for to in self.download.search(&further, now) {
-                self.send(to, LedgerMessage::SnapshotWanted { trusted: own });
+                let trusted = self.download.trusted(&to, own);
+                self.send(to, LedgerMessage::SnapshotWanted { trusted });
             }
         }
         for (to, height, index) in self.download.ask(now) {
@@ -180,10 +181,18 @@ impl Replica {
 
     /// Handles a peer's answer to a snapshot request.
     pub(super) fn on_snapshot(&mut self, from: SiteId, offer: Option<Box<Offer>>) {
-        let (accepted, offer) =
-            (self.recovering.accepted.under(&self.state), offer.filter(|it| self.keeps_pledge(&it.lineage)));
-        match self.download.offered(from, offer.map(|offer| *offer), (&self.state, &accepted), self.host.now) {
-            Ok(()) => {}
+        let (accepted, now) = (self.recovering.accepted.under(&self.state), self.host.now);
+        let answered = match offer.map(|offer| *offer) {
+            Some(page) if page.is_page() => self.download.add_page(from, page, (&self.state, &accepted), now),
+            offer => {
+                let earlier = self.download.paged(&from);
+                let offer = offer.filter(|it| self.keeps_pledge(earlier.iter().chain(it.lineage.links.iter())));
+                self.download.offered(from, offer, (&self.state, &accepted), now).map(|()| None)
+            }
+        };
+        match answered {
+            Ok(None) => {}
+            Ok(Some(trusted)) => self.send(from, LedgerMessage::SnapshotWanted { trusted }),
             Err(BadOffer::Link { source: BadLink::Recovery(at), .. }) => {
                 self.recovering.unfollowed = Some(Unfollowed::Unaccepted(at));
             }
@@ -216,7 +225,7 @@ impl Replica {
     /// Verifies a completely downloaded snapshot and switches to its state.
     fn adopt(&mut self) {
         let Some(Whole { offer, chunks, sources }) = self.download.whole() else { return };
-        if offer.header.height <= self.state.height() || !self.keeps_pledge(&offer.lineage) {
+        if offer.header.height <= self.state.height() || !self.keeps_pledge(offer.lineage.links.iter()) {
             return self.host.outbox.say(Effect::DropDownload);
         }
         let state = State::from_chunks(self.state.founding(), &chunks);

@@ -6,7 +6,6 @@ use godwit_protocol::{Hash, SiteId};
 use super::{Offence, Replica};
 use crate::block::{BadCertificate, Block, Committed, Height};
 use crate::light::certified_record::CertifiedRecord;
-use crate::light::validator_chain::ValidatorChain;
 use crate::recover::{self, Accepted, Break, recovery_in};
 use crate::refusal::Refusal;
 use crate::rules::{Applied, BadBlock};
@@ -98,9 +97,9 @@ impl Replica {
         }
     }
 
-    /// Whether this replica may take a snapshot with this lineage. A pledged one takes only one that comes after its recovery.
-    pub(super) fn keeps_pledge(&self, lineage: &ValidatorChain) -> bool {
-        let mut recoveries = lineage.links.iter().filter_map(|link| recover::recovery_of(&link.record.body.message));
+    /// Whether this replica may take a snapshot with these links. A pledged one takes only one that comes after its recovery.
+    pub(super) fn keeps_pledge<'a>(&self, links: impl Iterator<Item = &'a CertifiedRecord>) -> bool {
+        let mut recoveries = links.filter_map(|link| recover::recovery_of(&link.record.body.message));
         let mesh = self.state.mesh();
         self.recovering.pledge.is_none_or(|pledge| recoveries.any(|recovery| recovery.plan.id(&mesh) == pledge.plan))
     }

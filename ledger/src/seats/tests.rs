@@ -200,7 +200,7 @@ fn the_ledger_refuses_a_malformed_change_whoever_approves_it() {
 }
 
 #[test]
-fn changes_are_rationed_and_stop_at_half_of_what_a_proof_spans() {
+fn changes_are_rationed_and_only_rules_4_limit_their_number() {
     let mut mesh = seated(1, 2);
     let pass_on = |mesh: &Mesh| Seats::new(&mesh.state, see(&[(mesh.numbers()[0], LEAVING)])).next_change(mesh.now);
     let mut bursts = Vec::new();
@@ -215,4 +215,8 @@ fn changes_are_rationed_and_stop_at_half_of_what_a_proof_spans() {
         mesh.state.charter_mut().seat_changes = made;
         assert_eq!((are_used_up(&mesh.state), pass_on(&mesh).is_none()), (is_used_up, is_used_up));
     }
+    let mut mesh = seated(1, 2);
+    mesh.agree(MeshChange::Upgrade { rules: 5 });
+    mesh.state.charter_mut().seat_changes = u16::MAX;
+    assert!(!are_used_up(&mesh.state) && pass_on(&mesh).is_some());
 }

@@ -1,7 +1,7 @@
 //! Stores the snapshots that are served to peers, and adopts a fetched snapshot as the store's base.
 
+use godwit_protocol::Hash;
 use godwit_protocol::bounded::List;
-use godwit_protocol::{Hash, encode};
 use rocksdb::WriteBatch;
 use serde::{Deserialize, Serialize};
 
@@ -9,10 +9,10 @@ use super::{
     BASE, BLOCKS, Disk, EVENTS, LINKS, META, Pace, RECORDS, SNAPSHOT, SNAPSHOTS, StoreError, TIP, canonical, tip_of,
 };
 use crate::block::{Certificate, Committed, Header, Height};
-use crate::light::validator_chain::ValidatorChain;
+use crate::light::validator_chain::{MAX_UNPAGED_LINKS, ValidatorChain};
 use crate::replica::Adopted;
 use crate::state::State;
-use crate::sync::snapshot::{MAX_CHUNK, MAX_CHUNKS, Offer, chunk_hash};
+use crate::sync::snapshot::{MAX_CHUNKS, Offer, chunk_hash};
 
 /// Blocks between two snapshots of a small state that are offered. One is kept until the next but one: whoever began to fetch it has time
 /// for at least so many blocks.
@@ -23,6 +23,10 @@ const ENTRIES_PER_INTERVAL: usize = 2048;
 
 /// Whether a state is offered as a snapshot. It depends on the state alone, so that all sites offer the same ones.
 pub(super) fn is_offered(state: &State) -> bool {
+    // An offer cannot carry the link of its own block, which its adopter would then lack in every proof.
+    if state.header().is_some_and(|header| header.validators != state.validators_hash()) {
+        return false;
+    }
     // The releases that share a mesh or a store under earlier rules count on one interval.
     let entries = if state.rules() < godwit_protocol::version::SCALE_RULES { 0 } else { state.size() };
     let intervals = entries.div_ceil(ENTRIES_PER_INTERVAL).next_power_of_two();
@@ -38,7 +42,8 @@ struct Described {
 }
 
 impl Disk {
-    /// The newest snapshot beyond a height, with the changes of the validators in between; none if there is none.
+    /// The newest snapshot beyond a height, with the changes of the validators in between; none if there is none. If those are
+    /// too many for a message, the offer is a [page](Offer::is_page).
     ///
     /// # Errors
     /// [`StoreError`] if it cannot be read.
@@ -50,10 +55,8 @@ impl Disk {
         let what = format!("the snapshot of height {height}");
         let described = self.read::<Described>(SNAPSHOTS, &height.0.to_be_bytes(), &what)?;
         let Described { header, certificate, chunks } = described.ok_or_else(|| self.damaged(&what, None))?;
-        let links = List::new(self.tables().links(trusted, height)?).ok();
-        let offer = links.map(|links| Offer { header, certificate, lineage: ValidatorChain { links }, chunks });
-        // More changes than a message holds: then there is nothing that its asker could believe.
-        Ok(offer.filter(|offer| encode(offer).is_ok_and(|bytes| bytes.len() <= MAX_CHUNK)))
+        let links = List::first(self.tables().links(trusted, height, MAX_UNPAGED_LINKS + 1)?);
+        Ok(Some(Offer { header, certificate, lineage: ValidatorChain { links }, chunks }.or_first_page()))
     }
 
     /// A chunk of a snapshot; none if it is not kept any more.

@@ -108,12 +108,12 @@ impl<'a> Tables<'a> {
         Ok(found)
     }
 
-    /// What changed the validators after one height and below another, in order.
-    pub fn links(self, after: Height, below: Height) -> Result<Vec<CertifiedRecord>, StoreError> {
+    /// The first `most` changes of the validators after one height and below another, in order.
+    pub fn links(self, after: Height, below: Height, most: usize) -> Result<Vec<CertifiedRecord>, StoreError> {
         let from = after.next().0.to_be_bytes();
         let entries = self.db.iterator_cf(self.column(LINKS), IteratorMode::From(&from, Direction::Forward));
         let mut links = Vec::new();
-        for entry in entries {
+        for entry in entries.take(most) {
             let (_, link) = entry.map_err(|source| self.failed("read", source))?;
             let link = decode(&link).map_err(|bad| self.damaged("a change of the validators", Some(bad.into())))?;
             if !leads_to(&link, below) {
@@ -126,8 +126,7 @@ impl<'a> Tables<'a> {
 
     /// The changes of the validators below a height.
     pub fn lineage(self, below: Height) -> Result<ValidatorChain, StoreError> {
-        // More than a lineage holds lead nowhere, as whoever follows them finds out.
-        Ok(ValidatorChain { links: List::first(self.links(Height(0), below)?) })
+        Ok(ValidatorChain { links: List::first(self.links(Height(0), below, usize::MAX)?) })
     }
 
     /// What there is to prove a record by.

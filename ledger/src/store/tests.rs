@@ -274,6 +274,92 @@ fn opened(dir: &Path, mesh: &Mesh) -> (Disk, State) {
 }
 
 #[test]
+fn after_a_thousand_changes_of_seats_a_new_site_adopts_a_snapshot_and_proves_a_record() {
+    use godwit_protocol::Millis;
+    use godwit_protocol::bounded::List;
+    use godwit_protocol::seats::Seating;
+
+    use crate::recover::Accepted;
+    use crate::sync::snapshot::Download;
+    use crate::testing::seats::OURS;
+
+    let mut mesh = Mesh::operated(5, &[OURS; 5]);
+    let pass_on = |mesh: &mut Mesh, seated: &[u8], unseated: &[u8]| {
+        let [seated, unseated] = [seated, unseated].map(|numbers| List::first(numbers.iter().copied().map(site)));
+        mesh.now = mesh.now.after(Millis(6 * 3_600_000));
+        mesh.agree(MeshChange::Seats(Seating { seated, unseated }));
+    };
+    pass_on(&mut mesh, &[1, 2], &[]);
+    let mut changes = 1;
+    for first in (0..5).cycle() {
+        if mesh.state.height().0 == OFFERED_EVERY - 1 {
+            break;
+        }
+        pass_on(&mut mesh, &[(first + 3) % 5], &[first]);
+        changes += 1;
+    }
+    assert!(changes > 1_000);
+    let author = mesh.numbers()[0];
+    mesh.say(author, Message::Register(register(2)));
+
+    let (here, there) = (tempfile::tempdir().expect("a folder"), tempfile::tempdir().expect("a folder"));
+    let open = |dir: &Path, mesh: &Mesh| Disk::open_versioned(dir, &mesh.versioned()).expect("opens");
+    let (mut store, founding) = open(here.path(), &mesh);
+    let mut state = founding.clone();
+    for committed in &mesh.chain {
+        let applied = rules::verify_records(&state.mesh(), &committed.block)
+            .and_then(|verified| rules::validate(&state, &committed.block, &verified))
+            .expect("valid");
+        state = applied.state.clone();
+        store.follow(&Commit::new(committed.clone(), applied)).expect("follows");
+    }
+
+    let (mut download, known) = (Download::default(), (&founding, &Accepted::default()));
+    download.search(&[site(0)], Time(0));
+    let mut pages = 0;
+    loop {
+        let offer = store.offer(download.trusted(&site(0), Height(0))).expect("reads").expect("an offer");
+        assert!(offer.fits_a_message());
+        if !offer.is_page() {
+            break download.offered(site(0), Some(offer), known, Time(0)).expect("it holds");
+        }
+        download.add_page(site(0), offer, known, Time(0)).expect("it holds").expect("it was awaited");
+        pages += 1;
+    }
+    let offer = *download.begin(Time(0)).expect("an offer");
+    assert_eq!((pages, offer.lineage.links.len()), (4, changes));
+
+    let (mut adopting, _) = open(there.path(), &mesh);
+    adopting.keep_offer(&offer).expect("keeps");
+    adopting.keep_chunk(0, b"chunk").expect("keeps");
+    assert!(adopting.fetched().expect("reads").is_some_and(|kept| kept.offer == offer && kept.chunks.len() == 1));
+    adopting.adopt(&Adopted { offer, chunks: state.chunks(), state: state.clone() }).expect("adopts");
+    assert!(adopting.fetched().expect("reads").is_none());
+
+    let record = mesh.sign(author, Message::Register(register(1)));
+    let (id, events) = (mesh.id(&record), mesh.commit(vec![record]));
+    let committed = mesh.chain.last().expect("a block").clone();
+    let commit = Commit { committed, state: mesh.state.clone(), events, records: vec![id] };
+    for store in [&mut store, &mut adopting] {
+        store.commit(&commit).expect("commits");
+        let bytes = store.prove(&mesh.genesis, &id).expect("reads").expect("is there").to_bytes().expect("encodes");
+        let proved = Bundle::from_bytes(&bytes).and_then(|bundle| bundle.check()).expect("it holds");
+        assert_eq!((proved.record, proved.changes), (id, changes));
+    }
+}
+
+#[test]
+fn the_state_after_a_change_of_the_validators_is_not_offered() {
+    let (dir, mut mesh) = (tempfile::tempdir().expect("a folder"), Mesh::new());
+    let (mut store, _) = opened(dir.path(), &mesh);
+    promote(&mut store, &mut mesh);
+    fill_fast(&mut store, &mut mesh, OFFERED_EVERY - 2);
+    let demotion = mesh.membership(mesh.state.membership_epoch(), Change::Put(member(4, Role::Member)), &mesh.signers);
+    say(&mut store, &mut mesh, demotion);
+    assert_eq!((store.height(), store.offer(Height(0)).expect("reads")), (Height(OFFERED_EVERY), None));
+}
+
+#[test]
 fn a_snapshot_is_offered_chunk_by_chunk_and_a_store_that_adopts_it_begins_there() {
     let (here, there) = (tempfile::tempdir().expect("a folder"), tempfile::tempdir().expect("a folder"));
     let mut mesh = Mesh::new();

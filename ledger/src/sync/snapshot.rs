@@ -9,6 +9,9 @@
 //!     adopts the state if its root is the header's
 //! ```
 //!
+//! If the changes of the validators are too many for a message, the answer is an offer without chunks that has the first of
+//! them. The site verifies that page, and asks again from its last height.
+//!
 //! The header is trusted because its signers are reached by a validator chain from the site's own state. The chunk
 //! hashes are not signed, but the chunks together must be the canonical encoding of the state that the header names.
 //! Chunks stay on disk until then, so a download can continue after a restart and from another site.
@@ -18,12 +21,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use godwit_protocol::bounded::List;
-use godwit_protocol::{Hash, SiteId, Time, codec};
+use godwit_protocol::{Hash, SiteId, Time, codec, encode};
 use serde::{Deserialize, Serialize};
 
 use super::ANSWER;
 use crate::block::{Certificate, Header, Height};
-use crate::light::validator_chain::{BadLink, Undecided, ValidatorChain, Validators};
+use crate::light::certified_record::CertifiedRecord;
+use crate::light::validator_chain::{BadLink, MAX_UNPAGED_LINKS, Undecided, ValidatorChain, Validators, first_page};
 use crate::recover::Accepted;
 use crate::state::State;
 
@@ -32,6 +36,9 @@ pub const MAX_CHUNKS: usize = 32_768;
 
 /// The largest chunk: what a message carries, with room for what is around it.
 pub const MAX_CHUNK: usize = codec::LIMIT - 1024;
+
+/// The most changes of the validators in a page.
+const PAGE_LINKS: usize = 128;
 
 /// Sites that are asked for a snapshot at once: enough that one which lies, or is slow, does not matter.
 const MAX_SOURCES: usize = 4;
@@ -96,23 +103,47 @@ impl Offer {
     /// # Errors
     /// [`BadOffer`] says what is wrong.
     pub fn check(&self, state: &State) -> Result<(), BadOffer> {
-        self.check_accepting(state, &Accepted::default())
+        self.check_from(state, Validators::of(state), &Accepted::default())
     }
 
-    fn check_accepting(&self, state: &State, accepted: &Accepted) -> Result<(), BadOffer> {
+    /// Whether it has only the first changes of the validators, and so no chunks.
+    #[must_use]
+    pub fn is_page(&self) -> bool {
+        self.chunks.is_empty() && !self.lineage.links.is_empty()
+    }
+
+    /// Whether every release can decode it as one message.
+    pub(crate) fn fits_a_message(&self) -> bool {
+        self.lineage.links.len() <= MAX_UNPAGED_LINKS && encode(self).is_ok_and(|bytes| bytes.len() <= MAX_CHUNK)
+    }
+
+    /// The offer if it fits a message, and else its first page.
+    pub(crate) fn or_first_page(self) -> Self {
+        if self.fits_a_message() {
+            return self;
+        }
+        let links = List::first(first_page(&self.lineage.links, PAGE_LINKS).iter().cloned());
+        Self { lineage: ValidatorChain { links }, chunks: List::default(), ..self }
+    }
+
+    /// `validators` are those that decide its first link.
+    fn check_from(&self, state: &State, validators: Validators, accepted: &Accepted) -> Result<(), BadOffer> {
         if self.chunks.is_empty() {
             return Err(BadOffer::Empty);
         }
         if self.header.height <= state.height() {
             return Err(BadOffer::Behind(self.header.height));
         }
-        let mut validators = Validators::of(state);
+        Ok(self.follow(validators, accepted)?.check(&self.header, &self.certificate)?)
+    }
+
+    fn follow(&self, mut validators: Validators, accepted: &Accepted) -> Result<Validators, BadOffer> {
         for link in self.lineage.links.iter() {
             let height = link.header.height;
             validators =
                 validators.follow_accepting(link, accepted).map_err(|source| BadOffer::Link { height, source })?;
         }
-        Ok(validators.check(&self.header, &self.certificate)?)
+        Ok(validators)
     }
 
     /// What is offered, whoever offers it and however it is certified.
@@ -153,6 +184,8 @@ pub(crate) struct Download {
     asked: BTreeMap<SiteId, Time>,
     /// What they have answered. Nobody signs a list of chunks: it counts how many offer the same.
     offers: BTreeMap<SiteId, Offer>,
+    /// The verified changes of the validators that each site has sent ahead of its offer, and the validators after them.
+    pages: BTreeMap<SiteId, (Vec<CertifiedRecord>, Validators)>,
     loading: Option<Loading>,
     /// Nobody had one: blocks are fetched until then.
     without: Time,
@@ -217,7 +250,45 @@ impl Download {
         }
         let asked: Vec<SiteId> = further.iter().copied().take(MAX_SOURCES).collect();
         self.asked.extend(asked.iter().map(|site| (*site, now.after(ANSWER))));
+        self.pages.retain(|site, _| asked.contains(site));
         asked
+    }
+
+    /// The changes of the validators that a site has sent ahead of its offer.
+    pub fn paged(&self, site: &SiteId) -> &[CertifiedRecord] {
+        self.pages.get(site).map_or(&[][..], |(links, _)| links)
+    }
+
+    /// The height from which to ask a site for an offer, if this site has reached `own`.
+    pub fn trusted(&mut self, site: &SiteId, own: Height) -> Height {
+        self.pages.retain(|_, (_, validators)| validators.since() > own);
+        self.pages.get(site).map_or(own, |(_, validators)| validators.since())
+    }
+
+    fn take_pages(&mut self, site: &SiteId, state: &State) -> (Vec<CertifiedRecord>, Validators) {
+        self.pages.remove(site).unwrap_or_else(|| (Vec::new(), Validators::of(state)))
+    }
+
+    /// A site answers with a page. Returns the height from which to ask it again, if its answer was awaited.
+    ///
+    /// # Errors
+    /// [`BadOffer`] if a link proves nothing.
+    pub fn add_page(
+        &mut self,
+        site: SiteId,
+        page: Offer,
+        (state, accepted): (&State, &Accepted),
+        now: Time,
+    ) -> Result<Option<Height>, BadOffer> {
+        let Some(until) = self.asked.remove(&site) else { return Ok(None) };
+        let (mut links, validators) = self.take_pages(&site, state);
+        let validators = page.follow(validators, accepted).inspect_err(|_| self.give_up(now))?;
+        let trusted = validators.since();
+        links.extend(page.lineage.links.into_inner());
+        self.pages.insert(site, (links, validators));
+        // A site that sends link by link must not delay another's offer.
+        self.asked.insert(site, if self.offers.is_empty() { now.after(ANSWER) } else { until });
+        Ok(Some(trusted))
     }
 
     /// A site answers what it has.
@@ -234,8 +305,10 @@ impl Download {
         if self.asked.remove(&site).is_none() {
             return Ok(());
         }
-        let checked = offer.map(|offer| offer.check_accepting(state, accepted).map(|()| offer)).transpose();
-        if let Ok(Some(offer)) = checked {
+        let (earlier, validators) = self.take_pages(&site, state);
+        let checked = offer.map(|offer| offer.check_from(state, validators, accepted).map(|()| offer)).transpose();
+        if let Ok(Some(mut offer)) = checked {
+            offer.lineage.links = List::first(earlier.into_iter().chain(offer.lineage.links.into_inner()));
             self.offers.insert(site, offer);
             return Ok(());
         }
@@ -323,6 +396,7 @@ impl Download {
         let loading = self.loading.take_if(|loading| loading.chunks.len() == loading.offer.chunks.len())?;
         self.asked.clear();
         self.offers.clear();
+        self.pages.clear();
         let (chunks, sources) = (loading.chunks.into_values().collect(), loading.vouched.into_iter().collect());
         Some(Whole { offer: loading.offer, chunks, sources })
     }
@@ -331,6 +405,7 @@ impl Download {
     pub fn forget(&mut self, site: &SiteId) {
         self.asked.remove(site);
         self.offers.remove(site);
+        self.pages.remove(site);
         if let Some(loading) = &mut self.loading {
             loading.sources.remove(site);
         }

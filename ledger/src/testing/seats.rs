@@ -11,7 +11,7 @@ use godwit_protocol::record::trust::{Declaration, TrustChange};
 
 use super::failover::{seek, standby_bid};
 use super::*;
-use crate::light::validator_chain::{ValidatorChain, link};
+use crate::light::validator_chain::ValidatorChain;
 use crate::recover;
 
 /// The numbers of two operators' keys.

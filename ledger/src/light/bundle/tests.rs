@@ -102,7 +102,7 @@ proptest! {
     #[test]
     fn no_bytes_make_the_decoder_panic(bytes in prop::collection::vec(any::<u8>(), 0..512)) {
         let framed = [&MAGIC[..], &[VERSION], &bytes].concat();
-        drop((Bundle::from_bytes(&bytes), Bundle::from_bytes(&framed)));
+        drop((Bundle::from_bytes(&bytes), Bundle::from_bytes(&framed), Bundle::from_frames(&bytes)));
     }
 }
 
@@ -127,7 +127,7 @@ fn vectors() -> Vec<(&'static str, Vec<u8>)> {
     vec![
         ("first-block.proof", prove(&mesh, 1, 0).to_bytes().expect("small")),
         ("bad-magic.proof", with(0, b'g')),
-        ("bad-version.proof", with(8, 2)),
+        ("bad-version.proof", with(8, 3)),
         ("truncated.proof", valid[..valid.len() - 1].to_vec()),
         ("trailing.proof", [&valid[..], &[0]].concat()),
         ("other-genesis.proof", bent(&|bundle| bundle.genesis.prefix = 17)),
@@ -191,6 +191,25 @@ fn vectors() -> Vec<(&'static str, Vec<u8>)> {
         ("other-place.proof", bent(&|bundle| bundle.attested.inclusion.index = 3)),
         ("valid.proof", valid.clone()),
     ]
+}
+
+#[test]
+fn a_proof_has_frames_exactly_if_its_chain_is_too_long_for_the_first_version() {
+    let short = prove(&mesh(), 12, 1);
+    for (links, version) in [(512, VERSION), (513, FRAMED_VERSION), (4_000, FRAMED_VERSION)] {
+        let lineage = ValidatorChain { links: List::first(short.lineage.links.iter().cycle().take(links).cloned()) };
+        let long = Bundle { lineage, ..short.clone() };
+        let bytes = long.to_bytes().expect("any length");
+        assert_eq!((bytes[MAGIC.len()], bytes.len() > MAX_BUNDLE), (version, links == 4_000));
+        assert!(Bundle::from_bytes(&bytes[..bytes.len() - 1]).is_err());
+        assert!(Bundle::from_bytes(&bytes) == Ok(long));
+    }
+    let mut needless = [&MAGIC[..], &[FRAMED_VERSION]].concat();
+    for frame in [encode(&short.genesis), encode(&short.attested)].map(Result::unwrap) {
+        needless.extend(u32::try_from(frame.len()).expect("small").to_be_bytes());
+        needless.extend(frame);
+    }
+    assert_eq!(Bundle::from_bytes(&needless), Err(Malformed::NotCanonical.into()));
 }
 
 fn golden(file: &str) -> PathBuf {

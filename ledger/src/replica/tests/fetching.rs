@@ -328,6 +328,38 @@ fn a_state_beyond_a_recovery_is_adopted_once_that_is_accepted_and_its_server_is_
     assert_eq!((world.is_level(), world.replica.unfollowed(), world.blamed()), (true, None, BTreeSet::new()));
 }
 
+/// Sends the changes of the validators in pages, as the store does.
+fn paging(source: &Source, asked: LedgerMessage) -> Option<LedgerMessage> {
+    let LedgerMessage::SnapshotWanted { trusted } = asked else { return pruned(source, asked) };
+    let links = List::first(source.offer.lineage.links.iter().filter(|link| link.header.height > trusted).cloned());
+    let offer = Offer { lineage: ValidatorChain { links }, ..source.offer.clone() };
+    Some(LedgerMessage::Snapshot(Some(Box::new(offer.or_first_page()))))
+}
+
+/// Leaves the first link out of each page.
+fn paging_with_gaps(source: &Source, asked: LedgerMessage) -> Option<LedgerMessage> {
+    match asked {
+        LedgerMessage::SnapshotWanted { trusted } => {
+            paging(source, LedgerMessage::SnapshotWanted { trusted: trusted.next() })
+        }
+        asked => pruned(source, asked),
+    }
+}
+
+#[test]
+fn a_replica_fetches_a_long_validator_chain_in_pages_and_blames_a_gap() {
+    let mut mesh = Mesh::new();
+    let lineage = ValidatorChain { links: List::first(mesh.change_validators(514)) };
+    let (chunks, last) = (mesh.state.chunks(), mesh.chain.last().unwrap().clone());
+    let hashes = List::first(chunks.iter().map(|chunk| chunk_hash(chunk)));
+    let offer = Offer { header: last.block.header, certificate: last.certificate, lineage, chunks: hashes };
+    mesh.say(0, Message::Register(register(1)));
+    let mut world = World::new(Source { mesh, base: 516, offer, chunks }, &[paging, paging_with_gaps], false, None);
+    world.run();
+    assert!(world.is_level() && world.kept.as_ref().is_some_and(|kept| kept.offer == world.source.offer));
+    assert_eq!(world.offences.iter().map(|(site, _)| *site).collect::<BTreeSet<_>>(), [server(1)].into());
+}
+
 #[test]
 fn a_pledged_site_fetches_the_higher_tip_of_another_once_a_recovery_is_built_on_it() {
     for (is_built, height) in [(false, 0), (true, 3)] {

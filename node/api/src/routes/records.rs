@@ -49,8 +49,8 @@ async fn check_proof(State(api): State<Api>, caller: Caller, body: Body) -> Answ
     };
     let bytes = bytes.map_err(|error| match error.into_inner() {
         cause if cause.is::<LengthLimitError>() => {
-            ApiProblem::new(Kind::TooLarge, format!("this is no proof: it has more than {MAX_BUNDLE} bytes"))
-                .remedy("send a file that `godwit prove` or the dashboard wrote")
+            ApiProblem::new(Kind::TooLarge, format!("a site checks no proof of more than {MAX_BUNDLE} bytes"))
+                .remedy("`godwit verify` checks a larger one")
         }
         cause => ApiProblem::new(Kind::Invalid, format!("cannot read the proof: {cause}")).remedy("send it again"),
     })?;

@@ -6,12 +6,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use godwit_ledger::genesis::VersionedGenesis;
 use godwit_ledger::light::certified_record::CertifiedRecord;
-use godwit_ledger::light::validator_chain::ValidatorChain;
+use godwit_ledger::light::validator_chain::{ValidatorChain, Validators};
 use godwit_ledger::recover::{Accepted, Break, recovery_of};
 use godwit_ledger::state::State;
 use godwit_protocol::SiteId;
+use godwit_protocol::bounded::List;
 use tracing::error;
 
 use super::{Governance, wire};
@@ -23,10 +23,17 @@ const POLL: Duration = Duration::from_secs(2);
 /// The most members that are asked in one round.
 const ASKED_MAX: usize = 4;
 
+/// The most links of an answer that has the whole chain, as a site of 0.3.0 needs it.
+const WHOLE_CHAIN_MAX: usize = 256;
+
 impl Governance {
-    /// The changes of the validators, for a banned site.
+    /// The changes of the validators, for a banned site. Of a long chain it gets only the recoveries.
     pub(super) async fn lineage(&self) -> Option<ValidatorChain> {
-        self.validator.0.core(|core| core.ledger.lineage().ok()).await.ok()?
+        let mut links = self.validator.0.core(|core| core.ledger.lineage().ok()).await.ok()??.links.into_inner();
+        if links.len() > WHOLE_CHAIN_MAX {
+            links.retain(|link| recovery_of(&link.record.body.message).is_some());
+        }
+        Some(ValidatorChain { links: List::first(links) })
     }
 
     /// Keeps [`Standing::ban`](crate::loop_core::Standing::ban) current.
@@ -59,13 +66,12 @@ impl Governance {
     }
 }
 
-/// The recovery that bans a site, if the chain is a valid one of its mesh.
+/// The recovery that bans a site, if it is one of its mesh that the new validators have signed.
 fn ban_in(chain: &ValidatorChain, state: &State, site: &SiteId) -> Option<CertifiedRecord> {
-    let genesis = VersionedGenesis::of_mesh(state.founding(), &state.mesh())?;
-    chain.follow_accepting(&genesis, &Accepted::new(chain.links.iter().map(|link| link.header.hash()), [])).ok()?;
     let bans =
         |link: &&CertifiedRecord| recovery_of(&link.record.body.message).is_some_and(|it| it.plan.lost.contains(site));
-    chain.links.iter().find(bans).cloned()
+    let link = chain.links.iter().find(bans)?;
+    Validators::of(state).skip_to_recovery(link, &Accepted::new([link.header.hash()], [])).ok().map(|_| link.clone())
 }
 
 /// Publishes a ban. Returns false if its teller takes this site for a member after all.

@@ -43,7 +43,7 @@ impl Snapshot {
         if seats::are_used_up(&self.state) {
             problems.push(tell(
                 "the mesh has changed its validators as often as it may by itself",
-                "choose them with `godwit member promote` and `demote`, and run `godwit mesh set validators=0`",
+                "run `godwit upgrade`: from rules 5 on, seats pass on without that limit",
             ));
         }
         (problems, self.pending_note().into_iter().chain(self.stranded_notes()).collect())

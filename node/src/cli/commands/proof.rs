@@ -11,7 +11,7 @@ use godwit_api::view::ActorView;
 use godwit_config::storage::genesis;
 use godwit_daemon::History;
 use godwit_ledger::genesis::Genesis;
-use godwit_ledger::light::bundle::{BadBundle, Bundle, MAX_BUNDLE, Proved, VERSION};
+use godwit_ledger::light::bundle::{BadBundle, Bundle, FRAMED_VERSION, MAGIC, MAX_BUNDLE, Proved};
 use godwit_ledger::light::validator_chain::{BadLineage, BadLink};
 use godwit_options::error::chain;
 use godwit_project::client::ApiClient;
@@ -163,7 +163,7 @@ pub fn verify(args: &VerifyArgs, out: Out) -> Result<(), CliError> {
     let bad =
         |reason: String| CliError::Verdict(format!("verify: {} is not a valid proof: {reason}", args.file.display()));
     let bundle = Bundle::from_bytes(&bytes).map_err(|error| match error {
-        BadBundle::Version(version) if version > VERSION => bad(format!("{error}: upgrade godwit")),
+        BadBundle::Version(version) if version > FRAMED_VERSION => bad(format!("{error}: upgrade godwit")),
         _ => bad(chain(&error)),
     })?;
     let proved = bundle.check_accepting(&args.accept.accepted());
@@ -182,15 +182,20 @@ pub fn verify(args: &VerifyArgs, out: Out) -> Result<(), CliError> {
 }
 
 fn read(file: &Path) -> Result<Vec<u8>, CliError> {
+    let read = if file == Path::new("-") { read_from(std::io::stdin()) } else { File::open(file).and_then(read_from) };
+    read.map_err(CliError::file("read the proof", file))
+}
+
+fn read_from(mut source: impl Read) -> std::io::Result<Vec<u8>> {
+    /// The changes of the validators in three centuries, at four a day.
+    const FRAMED_MAX: u64 = 1 << 30;
     let mut bytes = Vec::new();
-    // A byte more than the largest proof shows that it is none.
-    let most = MAX_BUNDLE as u64 + 1;
-    let read = if file == Path::new("-") {
-        std::io::stdin().take(most).read_to_end(&mut bytes)
-    } else {
-        File::open(file).and_then(|file| file.take(most).read_to_end(&mut bytes))
-    };
-    read.map_err(CliError::file("read the proof", file)).map(|_| bytes)
+    // A byte more than the largest proof of its version shows that it is none.
+    source.by_ref().take(MAX_BUNDLE as u64 + 1).read_to_end(&mut bytes)?;
+    if bytes.len() > MAX_BUNDLE && bytes.starts_with(&MAGIC) && bytes[MAGIC.len()] == FRAMED_VERSION {
+        source.take(FRAMED_MAX).read_to_end(&mut bytes)?;
+    }
+    Ok(bytes)
 }
 
 pub(in crate::cli) fn describe(genesis: &Genesis, proved: Proved, wanted: Option<MeshId>) -> VerifiedProof {
