@@ -83,8 +83,7 @@ pub(super) struct TcpEntrance {
     /// Its address for people, with the scheme.
     pub url: String,
     pub port: u16,
-    /// The fingerprint of its certificate, if it speaks TLS.
-    pub fingerprint: Option<String>,
+    pub tls: Option<super::tls::Identity>,
 }
 
 /// The source of a request over TCP. Requests on the socket have none.
@@ -161,7 +160,7 @@ impl Visit {
     }
 
     fn is_tls(&self) -> bool {
-        self.entrance.as_ref().is_some_and(|entrance| entrance.fingerprint.is_some())
+        self.entrance.as_ref().is_some_and(|entrance| entrance.tls.is_some())
     }
 
     /// The value of `set-cookie` that begins a session, or without a secret ends it.

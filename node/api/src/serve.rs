@@ -106,7 +106,7 @@ pub struct Tcp<'a> {
 pub struct Listeners {
     socket: UnixListener,
     path: PathBuf,
-    tcp: Option<(TcpListener, TcpEntrance, Option<Identity>)>,
+    tcp: Option<(TcpListener, TcpEntrance)>,
     users: Option<Users>,
     project_files: Option<PathBuf>,
 }
@@ -159,7 +159,14 @@ impl Listeners {
     /// The dashboard's address.
     #[must_use]
     pub fn url(&self) -> Option<&str> {
-        self.tcp.as_ref().map(|(_, entrance, _)| entrance.url.as_str())
+        self.tcp.as_ref().map(|(_, entrance)| entrance.url.as_str())
+    }
+
+    /// The identity with which it speaks TLS.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn identity(&self) -> Option<Identity> {
+        self.tcp.as_ref()?.1.tls.clone()
     }
 
     /// Answers on the UNIX socket with other routes than a running site's, until `stopping` is cancelled.
@@ -179,13 +186,13 @@ impl Listeners {
             );
             routes = routes.layer(Extension(users));
         }
-        if let Some((_, entrance, _)) = &self.tcp {
+        if let Some((_, entrance)) = &self.tcp {
             routes = routes.layer(Extension(entrance.clone()));
         }
         // A run holds one share for all its requests, so that none is refused half-way.
         let runs = ProjectRuns::new(routes.clone(), site, self.project_files, stopping.clone());
         let routes = routes.layer(Extension(runs)).layer(Extension(Shares::default()));
-        let tcp = self.tcp.map(|(listener, _, tls)| {
+        let tcp = self.tcp.map(|(listener, TcpEntrance { tls, .. })| {
             accept(
                 listener,
                 routes.clone(),
@@ -200,7 +207,7 @@ impl Listeners {
     }
 }
 
-async fn bind_tcp(tcp: Tcp<'_>) -> Result<(TcpListener, TcpEntrance, Option<Identity>), ServeError> {
+async fn bind_tcp(tcp: Tcp<'_>) -> Result<(TcpListener, TcpEntrance), ServeError> {
     let Tcp { address, public, token_file, tls } = tcp;
     if !address.ip().is_loopback() && tls.is_none() {
         return Err(ServeError::NotLoopback(address));
@@ -211,8 +218,7 @@ async fn bind_tcp(tcp: Tcp<'_>) -> Result<(TcpListener, TcpEntrance, Option<Iden
     let port = listener.local_addr().map_err(failed)?.port();
     let shown = SocketAddr::new(if address.ip().is_unspecified() { public } else { address.ip() }, port);
     let url = format!("{}://{shown}", if tls.is_some() { "https" } else { "http" });
-    let fingerprint = tls.as_ref().map(|tls| tls.fingerprint.clone());
-    Ok((listener, TcpEntrance { token, url, port, fingerprint }, tls))
+    Ok((listener, TcpEntrance { token, url, port, tls }))
 }
 
 /// Completes the TLS handshake, if the listener has an identity.
@@ -227,7 +233,7 @@ async fn open_tcp(mut stream: TcpStream, tls: Option<Identity>) -> io::Result<im
         tokio::io::copy(&mut stream.take(1 << 16), &mut tokio::io::sink()).await?;
         return Err(io::Error::other("the client does not speak TLS"));
     }
-    Ok(Either::Right(tls.acceptor.accept(stream).await?))
+    Ok(Either::Right(tls.acceptor().accept(stream).await?))
 }
 
 /// Binds beside the final path and renames, so that nobody can connect before the mode is 0600 and a stale socket of a

@@ -4,18 +4,26 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use godwit_file::WriteOptions;
+use parking_lot::Mutex;
 use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use sha2::{Digest, Sha256};
 use tokio_rustls::TlsAcceptor;
 
-/// A certificate chain with its key.
+/// A certificate chain with its key. Clones share its renewals.
 #[derive(Clone)]
 pub struct Identity {
-    pub(super) acceptor: TlsAcceptor,
-    /// The SHA-256 fingerprint of the certificate.
+    served: Arc<Mutex<Served>>,
+    /// The SHA-256 fingerprint of the certificate that was read first.
     pub fingerprint: String,
+}
+
+/// The certificate chain that new connections get.
+struct Served {
+    acceptor: TlsAcceptor,
+    chain: Vec<CertificateDer<'static>>,
+    fingerprint: String,
 }
 
 /// Why a certificate or key is of no use.
@@ -38,21 +46,50 @@ pub fn fingerprint(certificate: &[u8]) -> String {
     Sha256::digest(certificate).iter().map(|byte| format!("{byte:02X}")).collect::<Vec<_>>().join(":")
 }
 
-impl Identity {
-    /// Reads a certificate chain and its key, which may be in one file.
-    ///
-    /// # Errors
-    /// [`BadIdentity`] names the file.
-    pub fn read(certificate: &Path, key: &Path) -> Result<Self, BadIdentity> {
+impl Served {
+    fn read(certificate: &Path, key: &Path) -> Result<Self, BadIdentity> {
         let chain = CertificateDer::pem_file_iter(certificate).and_then(Iterator::collect::<Result<Vec<_>, _>>);
         let chain = chain.map_err(bad(certificate))?;
         let fingerprint = fingerprint(chain.first().ok_or("it holds no certificate").map_err(bad(certificate))?);
         let secret = PrivateKeyDer::from_pem_file(key).map_err(bad(key))?;
         let config = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()))
             .with_safe_default_protocol_versions()
-            .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, secret))
+            .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain.clone(), secret))
             .map_err(bad(key))?;
-        Ok(Self { acceptor: TlsAcceptor::from(Arc::new(config)), fingerprint })
+        Ok(Self { acceptor: TlsAcceptor::from(Arc::new(config)), chain, fingerprint })
+    }
+}
+
+impl Identity {
+    /// Reads a certificate chain and its key, which may be in one file.
+    ///
+    /// # Errors
+    /// [`BadIdentity`] names the file.
+    pub fn read(certificate: &Path, key: &Path) -> Result<Self, BadIdentity> {
+        let served = Served::read(certificate, key)?;
+        Ok(Self { fingerprint: served.fingerprint.clone(), served: Arc::new(Mutex::new(served)) })
+    }
+
+    /// Reads the files again, for new connections. Returns the new fingerprint if the chain has changed.
+    ///
+    /// # Errors
+    /// [`BadIdentity`] if a file is incomplete, or the key is another certificate's. The former chain stays in use.
+    #[doc(hidden)]
+    pub fn renew(&self, certificate: &Path, key: &Path) -> Result<Option<String>, BadIdentity> {
+        let (read, mut served) = (Served::read(certificate, key)?, self.served.lock());
+        if read.chain == served.chain {
+            return Ok(None);
+        }
+        *served = read;
+        Ok(Some(served.fingerprint.clone()))
+    }
+
+    pub(super) fn acceptor(&self) -> TlsAcceptor {
+        self.served.lock().acceptor.clone()
+    }
+
+    pub(super) fn served_fingerprint(&self) -> String {
+        self.served.lock().fingerprint.clone()
     }
 
     /// Reads a self-signed certificate and its key from a file, which is created for these host names if it is absent.
@@ -73,4 +110,22 @@ impl Identity {
 pub fn is_loopback(url: &reqwest::Url) -> bool {
     let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
     host == "localhost" || host.parse().is_ok_and(|ip: std::net::IpAddr| ip.is_loopback())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_whole_certificate_with_its_own_key_replaces_the_served_one() {
+        let dir = tempfile::tempdir().unwrap();
+        let [old, new, half] = ["old", "new", "half"].map(|name| dir.path().join(name));
+        let [identity, renewed] = [&old, &new].map(|file| Identity::self_signed(file, vec!["a".to_owned()]).unwrap());
+        std::fs::write(&half, &std::fs::read(&new).unwrap()[..200]).unwrap();
+        for (certificate, key) in [(&half, &new), (&new, &half), (&new, &old), (&dir.path().join("absent"), &new)] {
+            assert!(identity.renew(certificate, key).is_err());
+        }
+        assert_eq!(identity.renew(&old, &old).unwrap(), None);
+        assert_eq!(identity.renew(&new, &new).unwrap(), Some(renewed.fingerprint));
+    }
 }

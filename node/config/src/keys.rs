@@ -480,8 +480,8 @@ pub const KEYS: &[Key] = &[
     key(
         "api_tls_cert",
         r#""""#,
-        "PEM file with the certificate chain for `api_listen`. Without it the site makes a self-signed certificate, and \
-         logs its fingerprint.",
+        "PEM file with the certificate chain for `api_listen`, read again every 10 s. Without it the site makes a \
+         self-signed certificate, and logs its fingerprint.",
     ),
     key("api_tls_key", r#""""#, "PEM file with the key of `api_tls_cert`."),
     key(

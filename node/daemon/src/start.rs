@@ -480,6 +480,7 @@ fn start_reads(
 }
 
 fn serve_api(context: &SiteContext, listeners: godwit_api::Listeners, site: godwit_api::SiteHandle) -> JoinHandle<()> {
+    super::requests::certificate::keep_renewed(context, listeners.identity());
     let mut registry = Registry::default();
     context.net.metrics().register(&mut registry);
     context.metrics.register(&mut registry);

@@ -48,7 +48,7 @@ fn rights_text(role: UserRole, tenant: Option<&String>) -> String {
 fn with_link(mut link: NewUserInvitation, visit: Visit) -> (StatusCode, Json<NewUserInvitation>) {
     if let Some(entrance) = visit.entrance {
         link.link = Some(format!("{}/#/invite/{}", entrance.url, link.secret));
-        link.fingerprint = entrance.fingerprint;
+        link.fingerprint = entrance.tls.map(|tls| tls.served_fingerprint());
     }
     (StatusCode::CREATED, Json(link))
 }

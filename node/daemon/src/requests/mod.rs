@@ -1,6 +1,7 @@
 //! Builds the API's handles, and implements those that span several of the daemon's parts.
 
 mod backups;
+pub(super) mod certificate;
 mod containers;
 mod images;
 mod mesh;
