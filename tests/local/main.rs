@@ -22,6 +22,7 @@ mod profiles;
 mod progress;
 mod reads;
 mod rebuild;
+mod renewals;
 mod requests;
 mod routers;
 mod seats;

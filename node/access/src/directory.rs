@@ -49,11 +49,11 @@ impl Proof {
         &self,
         genesis: &VersionedGenesis,
         header: &Header,
-        known: Option<&Self>,
+        known: &[CertifiedRecord],
         accepted: &Accepted,
     ) -> Result<(), BadDirectory> {
         // Former validators could otherwise certify a state at any height.
-        let (links, known) = (&self.chain.links[..], known.map_or(&[][..], |known| &known.chain.links[..]));
+        let links = &self.chain.links[..];
         let shared = links.iter().zip(known).take_while(|(one, other)| one.header == other.header).count();
         let is_recovery = |link: &CertifiedRecord| recovery_of(&link.record.body.message).is_some();
         let may_drop = links.get(shared).is_some_and(is_recovery) && !known[shared..].iter().any(is_recovery);
@@ -107,14 +107,24 @@ impl BadDirectory {
             _ => None,
         }
     }
+
+    /// The rules that the client is too old for, if that is the reason.
+    #[must_use]
+    pub const fn unsupported_rules(&self) -> Option<u16> {
+        match self {
+            Self::Undecided(Undecided::Rules(rules)) => Some(*rules),
+            _ => None,
+        }
+    }
 }
 
-/// A state with its proof, and the announcements of its members. Clones share the state.
+/// A state with its proof, and the announcements of its members. Clones share the state and the validator chain.
 #[derive(Clone, Debug)]
 pub struct Directory {
     state: State,
+    chain: Arc<ValidatorChain>,
     /// None for the state of the genesis.
-    proof: Option<Proof>,
+    certificate: Option<Certificate>,
     announcements: BTreeMap<SiteId, Arc<Announced>>,
 }
 
@@ -127,8 +137,9 @@ struct Announced {
 impl Directory {
     /// A directory without announcements. The caller vouches for the state.
     #[must_use]
-    pub const fn new(state: State, proof: Option<Proof>) -> Self {
-        Self { state, proof, announcements: BTreeMap::new() }
+    pub fn new(state: State, proof: Option<Proof>) -> Self {
+        let (chain, certificate) = proof.map(|proof| (Arc::new(proof.chain), proof.certificate)).unzip();
+        Self { state, chain: chain.unwrap_or_default(), certificate, announcements: BTreeMap::new() }
     }
 
     /// The ledger's state.
@@ -151,15 +162,27 @@ impl Directory {
         Some(&self.announcements.get(site)?.announcement)
     }
 
-    pub(crate) const fn proof(&self) -> Option<&Proof> {
-        self.proof.as_ref()
+    pub(crate) fn links(&self) -> &[CertifiedRecord] {
+        &self.chain.links
+    }
+
+    /// The state's proof with these of its links.
+    pub(crate) fn proof(&self, links: &[CertifiedRecord]) -> Option<Proof> {
+        let certificate = self.certificate.clone()?;
+        Some(Proof { chain: ValidatorChain { links: List::first(links.iter().cloned()) }, certificate })
     }
 
     pub(crate) fn advance(&mut self, state: State, proof: Proof) {
+        self.chain = Arc::new(proof.chain);
+        self.advance_on_chain(state, proof.certificate);
+    }
+
+    /// Advances to a state that has the same validator chain.
+    pub(crate) fn advance_on_chain(&mut self, state: State, certificate: Certificate) {
         if state.membership_epoch() != self.state.membership_epoch() {
             self.announcements.retain(|site, _| state.member(site).is_some());
         }
-        (self.state, self.proof) = (state, Some(proof));
+        (self.state, self.certificate) = (state, Some(certificate));
     }
 
     /// Keeps an announcement if it is the newest of its site. Returns whether the site's coverage has changed.
@@ -179,7 +202,7 @@ impl Directory {
     /// # Errors
     /// [`Malformed`] if announcements and validator chain exceed the codec's limit.
     pub fn response(&self, known: u64) -> Result<Vec<u8>, Malformed> {
-        let proof = self.proof.clone().filter(|_| self.state.height().0 > known);
+        let proof = (self.state.height().0 > known).then(|| self.proof(self.links())).flatten();
         let snapshot = if proof.is_some() { self.state.encode() } else { Vec::new() };
         let announcements =
             List::first(self.announcements.values().map(|known| known.announcement.clone().into_signed()));
@@ -210,7 +233,7 @@ impl Directory {
         let mut updated = self.clone();
         if let Some(proof) = head.proof.filter(|proof| proof.certificate.height > self.state.height()) {
             let state = State::decode(&genesis.body, snapshot)?;
-            proof.check(genesis, state.header().ok_or(BadDirectory::Truncated)?, self.proof.as_ref(), accepted)?;
+            proof.check(genesis, state.header().ok_or(BadDirectory::Truncated)?, self.links(), accepted)?;
             updated.advance(state, proof);
         }
         for announcement in head.announcements.into_inner() {

@@ -8,8 +8,12 @@
 //! A site of the second release reads the request as one for the [directory]. The client then fetches that, and
 //! derives its view.
 //!
+//! A plain query gets the whole validator chain. One from an [`Anchor`] gets only the links that the client lacks.
+//!
 //! Invariant: a site can withhold entries from a client, but cannot forge any or take the client back to an older state. Only a
 //! recovery that the client accepts does.
+
+pub(crate) mod anchor;
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -17,8 +21,9 @@ use std::io;
 
 use godwit_ledger::block::{Header, Height};
 use godwit_ledger::genesis::VersionedGenesis;
+use godwit_ledger::light::certified_record::CertifiedRecord;
 use godwit_ledger::light::excerpt::{Excerpt, MEMBERS_MAX};
-use godwit_ledger::recover::Accepted;
+use godwit_ledger::recover::{Accepted, recovery_of};
 use godwit_ledger::state::State;
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::policy::facts::{RoundTrips, SitePrefix};
@@ -29,6 +34,8 @@ use godwit_protocol::{ClientId, ContainerId, Hash, Malformed, OperatorId, Signed
 use quinn::Connection;
 use serde::{Deserialize, Serialize};
 
+use self::anchor::Knowledge;
+pub use self::anchor::{Anchor, Progress};
 use crate::directory::{self, BadDirectory, Directory, Proof, RESPONSE_MAX};
 use crate::enrolment::EnrolledBy;
 
@@ -130,9 +137,13 @@ impl View {
     /// # Errors
     /// [`Malformed`] if it exceeds the codec's limit.
     pub fn to_bytes(&self) -> Result<Vec<u8>, Malformed> {
+        self.to_answer().to_bytes()
+    }
+
+    fn to_answer(&self) -> Answer {
         let announcements = List::first(self.announcements.values().map(|known| known.clone().into_signed()));
         let (certified, excerpt) = (self.certified.clone(), self.excerpt.clone());
-        Answer { certified, excerpt, announcements, is_whole: self.is_whole }.to_bytes()
+        Answer { certified, excerpt, announcements, is_whole: self.is_whole }
     }
 
     /// Verifies the response to a query, or a whole directory, and returns the view in it. None if it is older than this one.
@@ -164,31 +175,55 @@ impl View {
     ) -> Result<Option<Self>, BadDirectory> {
         let (followed, mut accepted): (Vec<Hash>, _) = (self.recoveries().collect(), accepted.clone());
         accepted.hashes.extend(followed.iter().copied());
-        let Answer { certified, excerpt, announcements, is_whole } = match response.strip_prefix(MAGIC) {
-            Some([]) => return Ok(Some(self.clone())),
-            Some(answer) => decode(answer)?,
-            None => {
-                let directory =
-                    Directory::new(State::founded(genesis), None).updated_accepting(genesis, response, &accepted)?;
-                let own = directory.state().containers().filter(|(_, its)| its.register.clients.contains(&self.client));
-                directory.answer(None, self.client, &own.map(|(id, _)| *id).collect::<Vec<_>>(), query)
-            }
+        let Some(answer) = self.answer_in(genesis, query, response, &accepted)? else { return Ok(Some(self.clone())) };
+        let Some((header, proof)) = &answer.certified else {
+            return self.certified.is_none().then(|| self.with(genesis, answer)).transpose();
         };
-        let mut view = Self { client: self.client, certified, excerpt, announcements: BTreeMap::new(), is_whole };
-        if view.height() < self.height() && view.recoveries().all(|hash| followed.contains(&hash)) {
+        if header.height < self.height() && proof.recoveries().all(|(hash, _)| followed.contains(&hash)) {
             return Ok(None);
         }
-        let root = match &view.certified {
-            Some((header, proof)) => {
-                let epoch = self.excerpt.membership_epoch();
-                if proof.recoveries().any(|(hash, its)| its.plan.epoch < epoch && !accepted.hashes.contains(&hash)) {
-                    accepted.operators.clear();
-                }
-                proof.check(genesis, header, self.certified.as_ref().map(|(_, known)| known), &accepted)?;
-                header.state
-            }
-            None => State::founded(genesis).root(),
+        let known = self.certified.as_ref().map_or(&[][..], |(_, known)| &known.chain.links[..]);
+        proof.check(genesis, header, known, &self.narrowed(accepted, &proof.chain.links))?;
+        self.with(genesis, answer).map(Some)
+    }
+
+    /// The accepted recoveries without the operators, if one among these links is from an earlier membership than this view's.
+    fn narrowed(&self, mut accepted: Accepted, links: &[CertifiedRecord]) -> Accepted {
+        let is_earlier = |link: &CertifiedRecord| {
+            recovery_of(&link.record.body.message).is_some_and(|its| its.plan.epoch < self.excerpt.membership_epoch())
         };
+        if links.iter().any(|link| is_earlier(link) && !accepted.hashes.contains(&link.header.hash())) {
+            accepted.operators.clear();
+        }
+        accepted
+    }
+
+    /// The answer in a response, or the one that a whole directory gives. None if the query has found nothing new.
+    fn answer_in(
+        &self,
+        genesis: &VersionedGenesis,
+        query: &Query,
+        response: &[u8],
+        accepted: &Accepted,
+    ) -> Result<Option<Answer>, BadDirectory> {
+        Ok(match response.strip_prefix(MAGIC) {
+            Some([]) => None,
+            Some(answer) => Some(decode(answer)?),
+            None => {
+                let directory =
+                    Directory::new(State::founded(genesis), None).updated_accepting(genesis, response, accepted)?;
+                let own = directory.state().containers().filter(|(_, its)| its.register.clients.contains(&self.client));
+                let own: Vec<_> = own.map(|(id, _)| *id).collect();
+                Some(directory.answer(None, self.client, &own, query, directory.proof(directory.links())))
+            }
+        })
+    }
+
+    /// The view in an answer whose header the caller has verified, with this one's announcements where those are newer.
+    fn with(&self, genesis: &VersionedGenesis, answer: Answer) -> Result<Self, BadDirectory> {
+        let Answer { certified, excerpt, announcements, is_whole } = answer;
+        let root = certified.as_ref().map_or_else(|| State::founded(genesis).root(), |(header, _)| header.state);
+        let mut view = Self { client: self.client, certified, excerpt, announcements: BTreeMap::new(), is_whole };
         if !view.excerpt.is_of(root) || view.excerpt.members().all(|member| member.role == Role::Observer) {
             return Err(BadDirectory::Unproved);
         }
@@ -200,7 +235,7 @@ impl View {
                 view.announcements.insert(announcement.author, announcement.verify(&genesis.mesh())?);
             }
         }
-        Ok(Some(view))
+        Ok(view)
     }
 }
 
@@ -219,8 +254,13 @@ impl Directory {
         containers: &[ContainerId],
         query: &Query,
     ) -> Result<Vec<u8>, Malformed> {
+        let links = match Knowledge::of(query).map(|known| known.lacks(self)).transpose() {
+            Ok(lacking) => lacking.unwrap_or_else(|| self.links()),
+            Err(instead) => return instead.to_bytes(),
+        };
+        let proof = self.proof(links);
         // Without a proof, only the state of the genesis can be shown.
-        let is_proved = self.proof().is_some() || self.state().header().is_none();
+        let is_proved = proof.is_some() || self.state().header().is_none();
         let is_new = |known: &[SitePrefix]| {
             self.serving_sites()
                 .any(|its| self.heard_rank(its, query).is_some() && !known.contains(&SitePrefix::of(&its.site)))
@@ -228,10 +268,17 @@ impl Directory {
         if !is_proved || query.known.as_ref().is_some_and(|known| !is_new(known)) {
             return Ok(MAGIC.to_vec());
         }
-        self.answer(Some(me), client, containers, query).to_bytes()
+        self.answer(Some(me), client, containers, query, proof).to_bytes()
     }
 
-    fn answer(&self, me: Option<SiteId>, client: ClientId, containers: &[ContainerId], query: &Query) -> Answer {
+    fn answer(
+        &self,
+        me: Option<SiteId>,
+        client: ClientId,
+        containers: &[ContainerId],
+        query: &Query,
+        proof: Option<Proof>,
+    ) -> Answer {
         let state = self.state();
         let owners: Vec<SiteId> = containers.iter().filter_map(|id| Some(state.container(id)?.owner)).collect();
         let centre = query.serving.or(me);
@@ -259,7 +306,7 @@ impl Directory {
         }
         let sites: Vec<SiteId> = ranked.into_iter().map(|(.., site)| site).collect();
         Answer {
-            certified: state.header().cloned().zip(self.proof().cloned()),
+            certified: state.header().cloned().zip(proof),
             excerpt: state.excerpt(&sites, client, containers),
             announcements: List::first(
                 sites.iter().filter_map(|site| Some(self.announcement(site)?.clone().into_signed())),
@@ -295,7 +342,7 @@ pub async fn request(connection: &Connection, query: &Query) -> io::Result<Vec<u
         drop(send.finish());
     }
     let response = receive.read_to_end(RESPONSE_MAX).await.map_err(io::Error::other)?;
-    match response.starts_with(MAGIC) {
+    match [MAGIC, anchor::INSTEAD].iter().any(|magic| response.starts_with(magic)) {
         true => Ok(response),
         false if response.is_empty() => Err(io::Error::other("the site limits the rate of requests")),
         false => directory::request(connection, 0).await,

@@ -101,6 +101,7 @@ pub fn mesh() -> MeshView {
         hands_seat_on: false,
         parameters: Vec::new(),
         outdated: Vec::new(),
+        outdated_vehicles: Vec::new(),
     }
 }
 

@@ -8,6 +8,7 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::Duration;
 
+use godwit_protocol::version::NEWEST_RULES;
 use godwit_protocol::{ClientId, Hash};
 use serde::{Deserialize, Serialize};
 use tokio::io::AsyncWriteExt;
@@ -35,6 +36,9 @@ pub struct Status {
     /// The recovery of a lost quorum that a site has shown, and that the client does not follow until it is accepted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recovery: Option<WaitingRecovery>,
+    /// The rules that a site says the mesh follows, if this client is too old for them. It then learns of no change.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unsupported_rules: Option<u16>,
     /// The absolute path of its state directory.
     #[serde(default)]
     pub state_dir: Option<String>,
@@ -59,6 +63,13 @@ impl fmt::Display for WaitingRecovery {
              its hash, run `godwit-client accept-recovery {block}`"
         )
     }
+}
+
+/// Says that the client is too old for these rules, and what to do.
+pub(crate) fn too_old(rules: u16) -> String {
+    format!(
+        "the mesh follows rules {rules}, and this client supports rules up to {NEWEST_RULES}: upgrade godwit-client"
+    )
 }
 
 /// The signal of a site.
@@ -109,6 +120,9 @@ impl fmt::Display for Status {
         }
         if let Some(recovery) = &self.recovery {
             writeln!(f, "recovery   {recovery}")?;
+        }
+        if let Some(rules) = self.unsupported_rules {
+            writeln!(f, "too old    {}", too_old(rules))?;
         }
         for Signal { site, dbm } in &self.signals {
             writeln!(f, "signal     {site} {dbm} dBm")?;

@@ -6,11 +6,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use godwit_access::directory::{BadDirectory, RESPONSE_MAX};
-use godwit_access::view::{Query, View};
+use godwit_access::directory::RESPONSE_MAX;
+use godwit_access::view::{Anchor, View};
 use godwit_file::WriteOptions;
 use godwit_ledger::genesis::VersionedGenesis;
-use godwit_ledger::recover::Accepted;
 use godwit_protocol::{ClientId, Time};
 use parking_lot::Mutex;
 use tracing::warn;
@@ -52,7 +51,7 @@ impl Sequence {
     }
 }
 
-/// The file of the view. Its content is verified like a site's response, and may be the whole directory of the second release.
+/// The file of the anchor and the view. An earlier release has left a site's response in it.
 #[derive(Debug)]
 pub struct Cache {
     path: PathBuf,
@@ -74,32 +73,22 @@ impl Cache {
         }
     }
 
-    /// The saved view, or else that of the genesis.
-    pub fn load(&self, genesis: &VersionedGenesis, client: ClientId) -> View {
-        let (founding, mut bytes) = (View::founded(genesis, client), Vec::new());
+    /// The saved anchor and view, or else those of the genesis.
+    pub fn load(&self, genesis: &VersionedGenesis, client: ClientId) -> (Anchor, View) {
+        let (founded, mut bytes) = (|| (Anchor::founded(genesis), View::founded(genesis, client)), Vec::new());
         if File::open(&self.path).and_then(|file| file.take(RESPONSE_MAX as u64).read_to_end(&mut bytes)).is_err() {
-            return founding;
+            return founded();
         }
-        // The client had accepted each recovery in the file when it wrote it.
-        let mut accepted = Accepted::default();
-        let saved = loop {
-            let saved = founding.updated_accepting(genesis, &Query::default(), &bytes, &accepted);
-            let recovery = saved.as_ref().err().and_then(BadDirectory::recovery);
-            if recovery.is_none_or(|at| !accepted.hashes.insert(at.block)) {
-                break saved;
-            }
-        };
-        let saved = saved.unwrap_or_else(|error| {
+        Anchor::load(genesis, client, &bytes).unwrap_or_else(|error| {
             warn!(%error, "ignoring {}: starting from the genesis", self.path.display());
-            None
-        });
-        saved.unwrap_or(founding)
+            founded()
+        })
     }
 
     /// Writes a view away from the loop. Of several that wait for the disk, only the last is written.
-    pub fn save(&self, view: &View) {
+    pub fn save(&self, anchor: &Anchor, view: &View) {
         let (path, waiting) = (self.path.clone(), Arc::clone(&self.waiting));
-        *waiting.bytes.lock() = view.to_bytes().ok();
+        *waiting.bytes.lock() = anchor.save(view).ok();
         tokio::task::spawn_blocking(move || {
             let _writing = waiting.writer.lock();
             let bytes = waiting.bytes.lock().take();

@@ -4,12 +4,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use godwit_access::directory::Proof;
 use godwit_access::gateway::{self, Gateway, Listener, Refusal};
 use godwit_api::view::ContainerState;
 use godwit_containers::network::tunnel::Tunnel;
 use godwit_ledger::block::Certificate;
-use godwit_ledger::light::validator_chain::ValidatorChain;
 use godwit_ledger::state::{Container, State};
 use godwit_net::Endpoint;
 use godwit_options::error::chain;
@@ -38,12 +36,13 @@ pub struct Access {
     listener: Option<Listener>,
     /// Whether the operator was told that the address cannot be bound.
     has_warned: bool,
-    /// The validators of the last block, and the changes that led to them.
-    chain: Option<(Deciders, ValidatorChain)>,
+    /// The validators to which the gateway's validator chain leads.
+    deciders: Option<Deciders>,
 }
 
 /// The hash of a block's validators, and the last recovery: its block has the former validators' hash, and needs its own link.
-type Deciders = (Hash, Option<LastRecovery>);
+/// The membership epoch tells apart validators who return after changes.
+type Deciders = (Hash, Option<LastRecovery>, u64);
 
 impl Access {
     /// Starts the gateway without a socket. Returns it with the inputs for the site's state machine.
@@ -66,24 +65,26 @@ impl Access {
         let (inputs, received) = mpsc::channel(QUEUE_MAX);
         let gateway =
             Gateway::start(net.site(), state, Arc::new(Outlets { net: net.clone(), local, inputs, metrics, states }));
-        (Self { gateway, listener: None, has_warned: false, chain: None }, received)
+        (Self { gateway, listener: None, has_warned: false, deciders: None }, received)
     }
 
     /// Gives the gateway a stored state, with its proof if any client may ask for it. With the certificate of the state's last block
     /// that mostly needs no read of the store.
     pub(super) fn follow_ledger(&mut self, core: &LoopCore, state: &State, certificate: Option<&Certificate>) {
-        let deciders = state.header().map(|header| (header.validators, state.last_recovery()));
-        let known = self.chain.take().filter(|(of, _)| Some(*of) == deciders).zip(certificate);
-        let proof = match known {
-            _ if state.clients().next().is_none() => None,
-            Some(((_, chain), certificate)) => Some(Proof { chain, certificate: certificate.clone() }),
-            None => core.ledger.proof(state).unwrap_or_else(|error| {
+        let has_clients = state.clients().next().is_some();
+        let deciders =
+            state.header().map(|header| (header.validators, state.last_recovery(), state.membership_epoch()));
+        if let Some(certificate) = certificate.filter(|_| has_clients && self.deciders == deciders) {
+            self.gateway.follow_on_chain(state.clone(), certificate.clone());
+        } else {
+            let proof = if has_clients { core.ledger.proof(state) } else { Ok(None) };
+            let proof = proof.unwrap_or_else(|error| {
                 warn!(error = chain(&error), "cannot read the proof of the state: clients get an older one");
                 None
-            }),
-        };
-        self.chain = deciders.zip(proof.as_ref().map(|proof| proof.chain.clone()));
-        self.gateway.follow(state.clone(), proof);
+            });
+            self.deciders = deciders.filter(|_| proof.is_some());
+            self.gateway.follow(state.clone(), proof);
+        }
         self.listen_for_vehicles(core);
     }
 

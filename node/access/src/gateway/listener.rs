@@ -19,6 +19,7 @@ use super::budget::Handshakes;
 use super::{Gateway, Refusal};
 use crate::message::NOT_ENROLLED;
 use crate::transport::{peer_key, server_config};
+use crate::view::anchor::{Knowledge, UNSTATED_RULES};
 use crate::{join, view};
 
 /// Handshakes in progress. One address can hold 200 at most: its burst, and its rate for the deadline.
@@ -136,10 +137,12 @@ async fn answer(gateway: &Gateway, client: ClientId, mut send: SendStream, mut r
         let query = receive.read_to_end(view::QUERY_MAX).await.map_err(io::Error::other)?;
         let query =
             decode(&query).inspect_err(|_| gateway.table().refuse(Refusal::Malformed)).map_err(io::Error::other)?;
+        gateway.table().note_rules(client, Knowledge::of(&query).map_or(UNSTATED_RULES, |known| known.rules));
         let me = gateway.table().me();
         let containers = gateway.table().containers(client);
         spawn_blocking(move || directory.view_response(me, client, &containers, &query)).await?
     } else {
+        gateway.table().note_rules(client, UNSTATED_RULES);
         // Under earlier rules a mesh may have sites and clients of the second release.
         let serves_whole_state =
             gateway.table().serves_whole_state || directory.state().rules() < godwit_protocol::version::SCALE_RULES;

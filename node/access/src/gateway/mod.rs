@@ -12,6 +12,7 @@ mod listener;
 mod notices;
 mod table;
 
+use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -19,6 +20,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ed25519_dalek::SigningKey;
+use godwit_ledger::block::Certificate;
 use godwit_ledger::state::{Container, State};
 use godwit_protocol::handoff::direct::DirectMessage;
 use godwit_protocol::site::Input;
@@ -129,6 +131,19 @@ impl Gateway {
     /// Follows the ledger. Clients are given the state only if it comes with its proof.
     pub fn follow(&self, state: State, proof: Option<Proof>) {
         self.table().follow(state, proof);
+    }
+
+    /// As [`Gateway::follow`], for a state whose proof has the validator chain of the last one.
+    #[doc(hidden)]
+    pub fn follow_on_chain(&self, state: State, certificate: Certificate) {
+        self.table().follow_on_chain(state, certificate);
+    }
+
+    /// The newest rules that each client may support, for the clients that have asked this gateway for a view.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn client_rules(&self) -> BTreeMap<ClientId, u16> {
+        self.table().client_rules()
     }
 
     /// Keeps a member's announcement for the clients.

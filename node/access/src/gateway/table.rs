@@ -1,11 +1,12 @@
 //! The gateway's table of clients: the connection, attachment and held packets of each, and the checks on its traffic.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::{DefaultHasher, Hasher};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use godwit_ledger::block::Certificate;
 use godwit_ledger::state::{Container, State};
 use godwit_protocol::handoff::direct::DirectMessage;
 use godwit_protocol::site::Input;
@@ -68,6 +69,8 @@ struct Vehicle {
     /// When the client, or its serving site, last showed that it is there.
     heard: Option<Instant>,
     noticed: Noticed,
+    /// The newest rules that its program supports, by its last request.
+    newest_rules: Option<u16>,
 }
 
 impl Vehicle {
@@ -162,6 +165,21 @@ impl Table {
             self.tell_parties(client);
             self.notify(client, None);
         }
+    }
+
+    pub fn follow_on_chain(&mut self, state: State, certificate: Certificate) {
+        self.directory.advance_on_chain(state.clone(), certificate);
+        self.follow(state, None);
+    }
+
+    pub fn note_rules(&mut self, client: ClientId, rules: u16) {
+        if let Some(vehicle) = self.vehicles.get_mut(&client) {
+            vehicle.newest_rules = Some(rules);
+        }
+    }
+
+    pub fn client_rules(&self) -> BTreeMap<ClientId, u16> {
+        self.vehicles.iter().filter_map(|(client, vehicle)| Some((*client, vehicle.newest_rules?))).collect()
     }
 
     pub fn announce(&mut self, announcement: Verified<Announcement>) {

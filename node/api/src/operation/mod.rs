@@ -143,6 +143,8 @@ pub enum Operation {
     },
     /// Say whether the site would admit a deployment.
     Admit(Box<Deploy>),
+    /// Send the newest rules that each vehicle supports, for those that the site has heard since its start.
+    VehicleRules,
     /// Send the site's mandate, if it has one.
     Mandate,
     /// Copy files into or out of the container, or this named volume of it.
@@ -294,6 +296,7 @@ impl Operation {
             Self::Admit(_) => ("check a deployment", Scope::Site),
             Self::DockerVolume(_) => ("find a Docker volume", Scope::Site),
             Self::Fleet(_) => ("ask about a fleet", Scope::Member),
+            Self::VehicleRules => ("ask for the vehicles' versions", Scope::Member),
             Self::Mandate => ("mandate", Scope::Member),
             Self::Drain { .. } | Self::DrainBy(_) => ("drain", Scope::Site),
             Self::DrainReport => ("read the report of a drain", Scope::Site),

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use godwit_protocol::{MeshId, SiteId};
+use godwit_protocol::{ClientId, MeshId, SiteId};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -31,6 +31,21 @@ pub struct MeshView {
     pub parameters: Vec<ParameterView>,
     /// The members that are not known to support `newest_rules`.
     pub outdated: Vec<OutdatedView>,
+    /// The enrolled vehicles that are not known to support `newest_rules`. Empty once those are in force.
+    #[serde(default)]
+    pub outdated_vehicles: Vec<OutdatedVehicle>,
+}
+
+/// A vehicle that is not known to support a rules version.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct OutdatedVehicle {
+    /// Its key.
+    #[schema(value_type = String)]
+    pub client: ClientId,
+    /// Its name.
+    pub name: String,
+    /// The newest rules that its `godwit-client` may support; absent if no site that answers has heard it since its start.
+    pub newest_rules: Option<u16>,
 }
 
 /// A mesh parameter.

@@ -19,7 +19,7 @@ use godwit_access::backlog::Backlog;
 use godwit_access::channel::Received;
 use godwit_access::message::{ContainerNotices, Downlink, MeshTime, Notice, StoppedContainers};
 use godwit_access::packet;
-use godwit_access::view::View;
+use godwit_access::view::{Anchor, View};
 use godwit_protocol::{ClientId, ContainerId, MeshId, Signable, Signed, SiteId};
 use godwit_signals::Sample;
 use quinn::{Connection, ConnectionError};
@@ -65,6 +65,7 @@ pub struct Session {
     cache: Cache,
     recoveries: Recoveries,
     mesh: MeshId,
+    anchor: Anchor,
     view: View,
     sites: Sites,
     former: Former,
@@ -87,7 +88,7 @@ impl Session {
     pub fn new(config: Config, to_device: mpsc::Sender<Bytes>) -> io::Result<(Self, mpsc::Receiver<Event>)> {
         let client = ClientId::from(config.key.verifying_key());
         let cache = Cache::new(&config.state_dir, &config.genesis, client);
-        let view = cache.load(&config.genesis, client);
+        let (anchor, view) = cache.load(&config.genesis, client);
         let (events, received) = mpsc::channel(EVENTS_MAX);
         let mut recoveries = Recoveries::open(&config.state_dir, config.genesis.mesh(), client);
         recoveries.learn(view.operator());
@@ -101,6 +102,7 @@ impl Session {
             signals: Vec::new(),
             containers: Vec::new(),
             recovery: None,
+            unsupported_rules: None,
             state_dir: state_dir.and_then(|dir| dir.into_os_string().into_string().ok()),
         };
         let mut session = Self {
@@ -113,6 +115,7 @@ impl Session {
             sites: Sites::of(&view),
             former: Former::new(Sites::of(&View::founded(&config.genesis, client))),
             mesh: config.genesis.mesh(),
+            anchor,
             view,
             refresh: Refresh::default(),
             stopped: Vec::new(),

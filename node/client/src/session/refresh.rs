@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use godwit_access::directory::BadDirectory;
-use godwit_access::view::{self, Query, View};
+use godwit_access::view::{self, Anchor, Progress, Query, View};
 use godwit_ledger::recover::Break;
 use godwit_protocol::SiteId;
 use godwit_protocol::application::Naming;
@@ -17,7 +17,7 @@ use tracing::{debug, info, warn};
 
 use super::{Event, Session};
 use crate::sites::Sites;
-use crate::status::{Container, WaitingRecovery};
+use crate::status::{Container, WaitingRecovery, too_old};
 
 /// The shortest interval between two requests to one site.
 const SPACING: Duration = Duration::from_millis(300);
@@ -56,8 +56,7 @@ pub struct Refresh {
 
 pub struct Fetched {
     query: Query,
-    /// None if the site's state is older than the client's.
-    view: Option<View>,
+    progress: Progress,
     bytes: usize,
 }
 
@@ -77,14 +76,16 @@ impl Session {
         let Some(link) = self.links.get_mut(&site) else { return };
         link.asked = Some(Instant::now());
         let (connection, events) = (link.channel.connection().clone(), self.events.clone());
-        let (before, config) = (self.view.clone(), Arc::clone(&self.config));
+        let (anchor, before, config) = (self.anchor.clone(), self.view.clone(), Arc::clone(&self.config));
         let accepted = self.recoveries.accepted();
         let fetch = async move {
-            let response = tokio::time::timeout(DEADLINE, view::request(&connection, &query)).await??;
+            let stated = anchor.query(&query);
+            let response = tokio::time::timeout(DEADLINE, view::request(&connection, &stated)).await??;
             let verify = move || {
                 let invalid = |error| io::Error::new(io::ErrorKind::InvalidData, error);
-                let view = before.updated_accepting(&config.genesis, &query, &response, &accepted).map_err(invalid)?;
-                Ok(Box::new(Fetched { query, view, bytes: response.len() }))
+                let progress =
+                    anchor.update(&before, &config.genesis, &query, &response, &accepted).map_err(invalid)?;
+                Ok(Box::new(Fetched { query, progress, bytes: response.len() }))
             };
             tokio::task::spawn_blocking(verify).await?
         };
@@ -134,25 +135,35 @@ impl Session {
             return;
         }
         match result.map(|fetched| *fetched) {
-            Ok(Fetched { query, view, bytes }) => {
+            Ok(Fetched { query, progress, bytes }) => {
                 self.refresh.not_before =
                     Some(Instant::now() + PAUSE_PER_BYTE * u32::try_from(bytes).unwrap_or(u32::MAX));
-                let Some(view) = view else { return };
+                let (anchor, view) = match progress {
+                    Progress::View(anchor, view) => (anchor, *view),
+                    // The site still has news, and so is asked again.
+                    Progress::Page(anchor) => {
+                        self.take_anchor(anchor);
+                        return self.cache.save(&self.anchor, &self.view);
+                    }
+                    _ => return,
+                };
                 // A site can leave entries out, so the view of the one that carries the packets anyway is preferred.
                 let is_informant = self.informant().is_none_or(|informant| informant == site);
                 if !is_informant && view.excerpt().membership_epoch() <= self.view.excerpt().membership_epoch() {
                     return;
                 }
                 self.refresh.answered = query;
+                self.take_anchor(anchor);
                 self.take_view(view);
             }
             Err(error) if error.kind() == io::ErrorKind::InvalidData => {
                 let bad = error.get_ref().and_then(|inner| inner.downcast_ref::<BadDirectory>());
-                match bad.and_then(BadDirectory::recovery) {
+                match (bad.and_then(BadDirectory::recovery), bad.and_then(BadDirectory::unsupported_rules)) {
                     // The next request verifies with the new hashes.
-                    Some(_) if self.reload_accepted() => return,
-                    Some(at) => self.wait_at(site, at),
-                    None => {
+                    (Some(_), _) if self.reload_accepted() => return,
+                    (Some(at), _) => self.wait_at(site, at),
+                    (_, Some(rules)) => self.note_too_old(site, rules),
+                    _ => {
                         warn!(site = %self.sites.name(&site), %error, "refusing a site's directory: check the genesis file");
                     }
                 }
@@ -170,6 +181,12 @@ impl Session {
         if self.status.borrow().recovery != Some(waiting) {
             warn!(site = %self.sites.name(&site), "{waiting}");
             self.status.send_modify(|status| status.recovery = Some(waiting));
+        }
+    }
+
+    fn note_too_old(&self, site: SiteId, rules: u16) {
+        if self.status.send_if_modified(|status| status.unsupported_rules.replace(rules) != Some(rules)) {
+            warn!(site = %self.sites.name(&site), "{}", too_old(rules));
         }
     }
 
@@ -191,16 +208,23 @@ impl Session {
         has_changed
     }
 
+    fn take_anchor(&mut self, anchor: Anchor) {
+        for block in anchor.recoveries().skip(self.anchor.recoveries().count()) {
+            info!(%block, "following a recovery of the mesh's lost quorum");
+        }
+        self.anchor = anchor;
+    }
+
     fn take_view(&mut self, view: View) {
         self.recoveries.learn(view.operator());
-        for block in view.recoveries().filter(|block| self.view.recoveries().all(|known| known != *block)) {
-            info!(%block, "following a recovery of the mesh's lost quorum");
+        if view.height() > self.view.height() {
+            self.status.send_if_modified(|status| status.unsupported_rules.take().is_some());
         }
         self.status.send_if_modified(|status| {
             status
                 .recovery
                 .take_if(|waiting| {
-                    view.recoveries().any(|block| block == waiting.block) || view.height().0 > waiting.height
+                    self.anchor.recoveries().any(|block| block == waiting.block) || view.height().0 > waiting.height
                 })
                 .is_some()
         });
@@ -210,7 +234,7 @@ impl Session {
         let may_save = view.is_whole() || self.refresh.saved.is_none_or(|saved| saved.elapsed() >= SAVE_ON_THE_ROAD);
         if (sites != self.sites && may_save) || essence(&view) != essence(&self.view) {
             self.refresh.saved = Some(Instant::now());
-            self.cache.save(&view);
+            self.cache.save(&self.anchor, &view);
         }
         self.view = view;
         self.former.add(std::mem::replace(&mut self.sites, sites));

@@ -1,15 +1,22 @@
 //! Enrols and unenrols clients, and binds them to containers.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
+use futures::future::join_all;
 use godwit_access::enrolment::EnrolledBy;
+use godwit_api::caller::Caller;
 use godwit_api::error::{ApiProblem, Kind};
-use godwit_api::view::{Enroll, Enrolled, Updated};
+use godwit_api::operation::{Operation, Target};
+use godwit_api::view::{Enroll, Enrolled, MeshView, OutdatedVehicle, Updated};
+use godwit_deadline::scaled;
 use godwit_protocol::attributes::Attributes;
 use godwit_protocol::bounded::List;
 use godwit_protocol::constraints::Label;
 use godwit_protocol::record::client::{ClientChange, ClientLabels, ClientRecord};
-use godwit_protocol::{ClientId, ContainerId, Message};
+use godwit_protocol::{ClientId, ContainerId, Message, SiteId};
+use tokio::time::timeout;
 
 use super::Commands;
 use crate::lifecycle::address;
@@ -19,7 +26,33 @@ use crate::problem::{check_client_rules, unknown};
 /// The change that a request needs, if any, and its answer once that is committed.
 type Plan<T> = Result<(Option<ClientRecord>, T), ApiProblem>;
 
+/// The time that a site has to report the versions of its vehicles.
+const SURVEY: Duration = Duration::from_secs(2);
+
 impl Commands {
+    /// Asks the sites of this release which vehicles they have heard, while the rules can be upgraded.
+    pub async fn outdated_vehicles(&self, mesh: &MeshView) -> Vec<OutdatedVehicle> {
+        let (state, caller) = (self.context.ledger.borrow().clone(), &Caller::local());
+        if mesh.rules >= mesh.newest_rules || state.clients().next().is_none() {
+            return Vec::new();
+        }
+        let ask = |site: SiteId| async move {
+            let asked = self.remote.ask::<BTreeMap<ClientId, u16>>(Target::Site(site), caller, Operation::VehicleRules);
+            timeout(scaled(SURVEY), asked).await.ok()?.ok()
+        };
+        let sites: Vec<SiteId> = (state.members().map(|member| member.site))
+            .filter(|site| state.is_eligible(site) && mesh.outdated.iter().all(|old| old.site != *site))
+            .collect();
+        let heard = join_all(sites.into_iter().map(ask)).await;
+        let vehicles = state.clients().map(|(client, known)| OutdatedVehicle {
+            client: *client,
+            name: known.name.to_string(),
+            // A site may have heard it only before its upgrade.
+            newest_rules: heard.iter().flatten().filter_map(|rules| rules.get(client).copied()).max(),
+        });
+        vehicles.filter(|vehicle| vehicle.newest_rules < Some(mesh.newest_rules)).collect()
+    }
+
     pub async fn enroll(self: Arc<Self>, enroll: Enroll, labels: Option<Vec<String>>) -> Result<Enrolled, ApiProblem> {
         let labels = labels.as_deref().map(parse_labels).transpose()?;
         self.change_clients(move |core| plan_enroll(core, enroll, labels)).await

@@ -129,6 +129,7 @@ impl Commands {
             }
             Operation::DockerVolume(name) => self.answer(self.docker_volume(&name).await),
             Operation::Fleet(question) => Box::pin(self.answer_about_fleets(question, (sender, nonce, &out))).await,
+            Operation::VehicleRules => self.answer(Ok(self.gateway.client_rules())),
             Operation::Mandate => self.answer(Ok(self.context.mandate())),
             Operation::Drain { on } => self.answer_drain(self.lifecycle.drain(on).await),
             Operation::DrainBy(deadline) => self.answer_drain(self.lifecycle.drain_by(deadline).await),
@@ -253,6 +254,7 @@ fn way_into(operation: &Operation, by: &Principal) -> Option<Way> {
         | Operation::Admit(_)
         | Operation::DockerVolume(_)
         | Operation::Fleet(_)
+        | Operation::VehicleRules
         | Operation::Mandate
         | Operation::Drain { .. }
         | Operation::DrainBy(_)

@@ -120,6 +120,7 @@ fn mesh(core: &LoopCore) -> MeshView {
         hands_seat_on: super::seats::would_hand_on(core),
         parameters: known.chain(unknown).collect(),
         outdated: outdated(core, NEWEST_RULES),
+        outdated_vehicles: Vec::new(),
     }
 }
 

@@ -17,7 +17,11 @@ use super::Requests;
 #[deny(clippy::missing_trait_methods)]
 impl MeshApi for Requests {
     fn parameters(&self) -> Pending<MeshView> {
-        self.backlog.admit(self.validator.clone().mesh())
+        let validator = self.validator.clone();
+        self.run(move |commands, _| async move {
+            let mesh = validator.mesh().await?;
+            Ok(MeshView { outdated_vehicles: commands.outdated_vehicles(&mesh).await, ..mesh })
+        })
     }
 
     fn approve(&self, proposal: Proposal) -> Pending<Signed<Proposal>> {

@@ -25,12 +25,12 @@ Examples:
   godwit upgrade --send
   godwit upgrade --print | ssh faro godwit upgrade - | ssh lagos godwit upgrade -
 
-Install the new release on every site first. A quorum of the validators must approve. A mesh cannot go back to older rules.")]
+Install the new release on every site and vehicle first. A quorum of the validators must approve. A mesh cannot go back to older rules.")]
 pub struct UpgradeArgs {
     /// Proposals that other validators printed, or - for standard input
     #[arg(value_name = "FILE")]
     pub files: Vec<String>,
-    /// Only name the members that are too old; exit code 1 if any of them blocks the upgrade
+    /// Only name the members and vehicles that are too old; exit code 1 if a member blocks the upgrade
     #[arg(long, conflicts_with_all = ["files", "force"])]
     pub check: bool,
     /// Upgrade although validators, owners or bidders are too old; they stop following until they are upgraded
@@ -132,6 +132,7 @@ pub async fn upgrade(api: &ApiClient, args: &UpgradeArgs, out: Out) -> Result<()
             site.name, site.reason, mesh.newest_rules
         ));
     }
+    vehicle_warnings(&mesh).for_each(|warning| out.remark(&warning));
     if args.check && out.json {
         out.json(&mesh)?;
     }
@@ -139,7 +140,8 @@ pub async fn upgrade(api: &ApiClient, args: &UpgradeArgs, out: Out) -> Result<()
         return Err(ApiError::Refused(OutdatedView::problem(&blocking, mesh.newest_rules)).into());
     }
     if args.check {
-        out.remark(&format!("the mesh is ready to go from rules {} to {}", mesh.rules, mesh.newest_rules));
+        let but = if mesh.outdated_vehicles.is_empty() { "" } else { ", but for the vehicles above" };
+        out.remark(&format!("the mesh is ready to go from rules {} to {}{but}", mesh.rules, mesh.newest_rules));
         return Ok(());
     }
     let change = MeshChange::Upgrade { rules: mesh.newest_rules };
@@ -151,6 +153,24 @@ pub async fn upgrade(api: &ApiClient, args: &UpgradeArgs, out: Out) -> Result<()
         return Err(bad("FILE", "it proposes no upgrade: `godwit mesh approve` takes it".to_owned()));
     }
     advance(api, &mesh, pending, args.force, out).await
+}
+
+/// One warning for the vehicles that are too old, and one for those whose version is unknown.
+fn vehicle_warnings(mesh: &MeshView) -> impl Iterator<Item = String> {
+    let kinds =
+        [(true, "are too old"), (false, "may be too old, as no site of this release has heard them since its start")];
+    kinds.into_iter().filter_map(move |(is_known, verdict)| {
+        let vehicles = mesh.outdated_vehicles.iter().filter(|vehicle| vehicle.newest_rules.is_some() == is_known);
+        let names: Vec<&str> = vehicles.map(|vehicle| vehicle.name.as_str()).collect();
+        (!names.is_empty()).then(|| {
+            format!(
+                "warning: these vehicles {verdict}: {}. Under rules {} they learn of no new site or container without this \
+                 release of godwit-client",
+                names.join(", "),
+                mesh.newest_rules
+            )
+        })
+    })
 }
 
 /// Runs a subcommand of `godwit mesh`.
