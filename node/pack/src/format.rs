@@ -25,6 +25,12 @@ pub const UNCHANGED: u8 = 4;
 pub const HAVE: u8 = 5;
 pub const STORED: u8 = 6;
 
+/// Only in a store's pack: the length of data (u32), and its zstd frame.
+pub const COMPRESSED: u8 = 7;
+
+/// The fastest level of zstd.
+pub const LEVEL: i32 = 1;
+
 /// The largest body. A file's entry with all its holes has up to 64 MiB.
 pub const BODY_MAX: usize = 80 << 20;
 

@@ -8,7 +8,7 @@
 //!   |-- greeting ---------------------------------->|
 //!   |<------------------------ the ids that it has -|   again after each compaction
 //!   |-- batches of blobs, children first ---------->|   appends them to its pack
-//!   |-- commit: root, statement ------------------->|   syncs, and replaces its head
+//!   |-- commit: root, statement ------------------->|   appends them too, and syncs
 //!   |<-------------------------------------- stored |
 //! ```
 //!
@@ -19,10 +19,14 @@
 
 mod files;
 mod format;
+mod head;
 mod sender;
 mod store;
+#[cfg(test)]
+mod tests;
 
 pub use files::{read_directory, write_directory};
 pub use format::{Id, Node, corrupt};
+pub use head::Head;
 pub use sender::Sender;
-pub use store::{Head, Store};
+pub use store::Store;

@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 use std::io::{self, BufReader, Read, Write};
 
-use crate::format::{self, BATCH, BLOBS_MAX, COMMIT, DATA, GREETING, HAVE, Id, NODE, STORED, UNCHANGED, array};
+use crate::format::{self, BATCH, BLOBS_MAX, COMMIT, DATA, GREETING, HAVE, Id, LEVEL, NODE, STORED, UNCHANGED, array};
 
 /// The bytes of a batch before compression.
 const BATCH_BYTES: usize = 1 << 20;
@@ -14,9 +14,6 @@ const DEFERRED_MAX: usize = 128;
 /// A list of children is cut after an id whose first byte is a multiple of the first, and at the latest after the second. The cuts
 /// depend on the content, so that an insertion changes one part only.
 const FANOUT: (u8, usize) = (64, 256);
-
-/// The fastest level of zstd.
-const LEVEL: i32 = 1;
 
 /// One session with a store.
 pub struct Sender {

@@ -1,30 +1,24 @@
 //! The receiving side: a directory with the blobs of the last complete checkpoint.
 //!
-//! | file | content |
-//! | --- | --- |
-//! | `head` | the greeting, N (u64), the committed length of the pack (u64), the root's id, the statement |
-//! | `pack-N` | for each blob its id and its record; only appended to, and rewritten as N + 1 when most of it is obsolete |
-//!
-//! Invariant: `head` is replaced only after the pack is synced, so a loss of power leaves the last complete checkpoint.
+//! The pack, whose format `head.rs` describes, is only appended to, and rewritten when most of it is obsolete. Each blob of data is compressed by
+//! itself, so that a restore reads a page without its neighbours.
 
 use std::collections::{HashMap, HashSet};
 use std::fs::{self, DirBuilder, File};
-use std::io::{self, BufReader, Read, Write};
+use std::io::{self, BufReader, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::{DirBuilderExt, FileExt};
 use std::path::{Path, PathBuf};
 
-use godwit_file::WriteOptions;
+use godwit_file::{PendingFile, WriteOptions};
 use parking_lot::Mutex;
+use zstd::bulk::Compressor;
 
 use crate::format::{
-    self, BATCH, BLOBS_MAX, BODY_MAX, COMMIT, DATA, GREETING, HAVE, Id, NODE, Node, STORED, UNCHANGED,
+    self, BATCH, BLOBS_MAX, BODY_MAX, COMMIT, COMPRESSED, DATA, GREETING, HAVE, Id, LEVEL, NODE, Node, STORED,
+    UNCHANGED,
 };
 use crate::format::{array, corrupt};
-
-const HEAD: &str = "head";
-
-/// The bytes before a blob in the pack: id, kind, length.
-const PREFIX: u64 = 37;
+use crate::head::{HEADER, Head, Header, PACK, PREFIX, RELEASED_HEAD, if_found};
 
 /// A pack is compacted when it is larger than twice its checkpoint and this.
 const SLACK: u64 = 64 << 20;
@@ -44,62 +38,76 @@ const DEPTH_MAX: u32 = 64;
 /// The room that a file system takes for an inode, or for the end of a file.
 const BLOCK: u64 = 4096;
 
-/// The last complete checkpoint of a store.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Head {
-    generation: u64,
-    length: u64,
-    /// The id of its root; zeros if none was ever committed.
-    pub root: Id,
-    /// The sender's statement about it.
-    pub statement: Vec<u8>,
-}
-
 /// An open store. One at a time may receive.
 #[derive(Debug)]
 pub struct Store {
     directory: PathBuf,
     head: Head,
     pack: File,
-    /// The offset, length and kind of each blob.
-    index: HashMap<Id, (u64, u32, u8)>,
+    index: HashMap<Id, Place>,
     /// The pack's length, with blobs that are not committed.
     end: u64,
+    /// Hashes the bytes that follow the last commit.
+    added: blake3::Hasher,
     /// The bytes of the checkpoint when they were last counted.
     live: u64,
     /// The results of [`Store::expanded_size`] for nodes, since the last compaction.
     sizes: Mutex<HashMap<Id, u64>>,
+    is_renewal: fn(&[u8], &[u8]) -> bool,
 }
 
-impl Head {
-    /// The head of the store in a directory; none if it has no complete checkpoint.
-    ///
-    /// # Errors
-    /// If it cannot be read, or is corrupt.
-    pub fn read(directory: &Path) -> io::Result<Option<Self>> {
-        let bytes = match fs::read(directory.join(HEAD)) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            read => read?,
+/// Where the pack has the body of a blob's record.
+#[derive(Clone, Copy, Debug)]
+struct Place {
+    offset: u64,
+    length: u32,
+    /// The blob's own length. It is larger than `length` if the blob is compressed.
+    size: u32,
+    /// [`DATA`] or [`NODE`].
+    kind: u8,
+}
+
+/// Appends a blob's record to `out`, which the pack will have at `start`.
+fn push_blob(
+    (out, start): (&mut Vec<u8>, u64),
+    compressor: Option<&mut Compressor<'_>>,
+    (id, kind, body): (&Id, u8, &[u8]),
+) -> io::Result<Place> {
+    let (offset, size) = (start + out.len() as u64 + PREFIX, format::length(body.len())?);
+    // A node is mostly ids, which do not shrink.
+    let frame = compressor.filter(|_| kind == DATA).map(|compressor| compressor.compress(body)).transpose()?;
+    let compressed = frame.map(|frame| [&size[..], &frame].concat()).filter(|its| its.len() < body.len());
+    let (stored_kind, stored) = compressed.as_deref().map_or((kind, body), |its| (COMPRESSED, its));
+    out.extend(id);
+    format::push_record(out, stored_kind, stored)?;
+    Ok(Place {
+        offset,
+        length: u32::from_le_bytes(format::length(stored.len())?),
+        size: u32::from_le_bytes(size),
+        kind,
+    })
+}
+
+/// The blobs between two offsets of a pack.
+fn read_index(pack: &File, mut offset: u64, end: u64) -> io::Result<HashMap<Id, Place>> {
+    let (mut read, mut index) = (BufReader::with_capacity(256 << 10, pack), HashMap::new());
+    read.seek(SeekFrom::Start(offset))?;
+    while offset < end {
+        let (id, [kind], length) = (array(&mut read)?, array(&mut read)?, u32::from_le_bytes(array(&mut read)?));
+        let (kind, size, skipped) = match kind {
+            COMPRESSED => (DATA, u32::from_le_bytes(array(&mut read)?), i64::from(length) - 4),
+            _ => (kind, length, i64::from(length)),
         };
-        let rest = &mut bytes.strip_prefix(&GREETING).ok_or_else(|| corrupt("an unknown version; upgrade godwit"))?;
-        let (generation, length) = (u64::from_le_bytes(array(rest)?), u64::from_le_bytes(array(rest)?));
-        Ok(Some(Self { generation, length, root: array(rest)?, statement: rest.to_vec() }))
+        if size as usize > BODY_MAX || length > size {
+            return Err(corrupt("an oversized record"));
+        }
+        read.seek_relative(skipped)?;
+        if kind != COMMIT {
+            index.insert(id, Place { offset: offset + PREFIX, length, size, kind });
+        }
+        offset += PREFIX + u64::from(length);
     }
-
-    fn write(&self, directory: &Path) -> io::Result<()> {
-        let numbers = [self.generation, self.length].map(u64::to_le_bytes);
-        let bytes = [&GREETING, numbers.as_flattened(), &self.root, &self.statement].concat();
-        godwit_file::write(&directory.join(HEAD), bytes, WriteOptions::DURABLE)
-    }
-}
-
-fn open_pack(directory: &Path, generation: u64) -> io::Result<File> {
-    File::options()
-        .read(true)
-        .write(true)
-        .create(true)
-        .truncate(false)
-        .open(directory.join(format!("pack-{generation}")))
+    Ok(index)
 }
 
 impl Store {
@@ -111,23 +119,41 @@ impl Store {
         DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
         directory.parent().map_or(Ok(()), |parent| File::open(parent)?.sync_all())?;
         let head = Head::read(directory)?.unwrap_or_default();
-        let (pack, mut index, mut end) = (open_pack(directory, head.generation)?, HashMap::new(), 0);
-        if pack.metadata()?.len() < head.length {
+        let pack =
+            File::options().read(true).write(true).create(true).truncate(false).open(directory.join(head.pack()))?;
+        let (length, committed) = (pack.metadata()?.len(), head.place.end);
+        if length < committed {
             return Err(corrupt("a truncated pack"));
         }
-        pack.set_len(head.length)?;
-        let mut read = BufReader::with_capacity(256 << 10, &pack);
-        while end < head.length {
-            let (id, [kind], length) = (array(&mut read)?, array(&mut read)?, u32::from_le_bytes(array(&mut read)?));
-            if length as usize > BODY_MAX {
-                return Err(corrupt("an oversized record"));
-            }
-            read.seek_relative(length.into())?;
-            index.insert(id, (end + PREFIX, length, kind));
-            end += PREFIX + u64::from(length);
+        if length > committed {
+            pack.set_len(committed)?;
         }
-        let store = Self { directory: directory.to_owned(), head, pack, index, end, live: 0, sizes: Mutex::default() };
+        let start = if head.generation.is_some() { 0 } else { HEADER };
+        if head.generation.is_none() && Header::read(&pack)?.is_some_and(|header| header.newest != header.synced) {
+            // A commit was interrupted, and what was read of it may be only in the page cache.
+            pack.sync_data().and_then(|()| File::open(directory)?.sync_all())?;
+            Header::synced(&head.place).write(&pack)?;
+        }
+        let store = Self {
+            directory: directory.to_owned(),
+            index: read_index(&pack, start, committed)?,
+            head,
+            pack,
+            end: committed.max(start),
+            added: blake3::Hasher::new(),
+            live: 0,
+            sizes: Mutex::default(),
+            is_renewal: |_, _| false,
+        };
         store.remove_other_packs().map(|()| store)
+    }
+
+    /// Writes nothing for a checkpoint with the stored root, if `is_renewal` accepts the stored statement in place of the new one.
+    /// Only [`Self::head`] then has the new statement.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_renewals(self, is_renewal: fn(&[u8], &[u8]) -> bool) -> Self {
+        Self { is_renewal, ..self }
     }
 
     /// The last complete checkpoint.
@@ -192,6 +218,7 @@ impl Store {
         }
         let mut records = BufReader::new(zstd::Decoder::with_buffer(batch)?.take(BODY_MAX as u64));
         let (mut body, mut added, mut places) = (Vec::new(), Vec::new(), HashMap::new());
+        let mut compressor = self.head.generation.is_none().then(|| Compressor::new(LEVEL)).transpose()?;
         while let Some(kind) = format::read_record(&mut records, &mut body)? {
             let has = |id: &Id| self.index.contains_key(id) || places.contains_key(id);
             if kind != DATA && (kind != NODE || !format::decode_node(&body)?.1.iter().all(has)) {
@@ -199,15 +226,18 @@ impl Store {
             }
             let id = format::id_of(kind, &body);
             if !has(&id) {
-                let length = u32::from_le_bytes(format::length(body.len())?);
-                places.insert(id, (self.end + added.len() as u64 + PREFIX, length, kind));
-                added.extend(id);
-                format::push_record(&mut added, kind, &body)?;
+                places.insert(id, push_blob((&mut added, self.end), compressor.as_mut(), (&id, kind, &body))?);
             }
         }
-        self.pack.write_all_at(&added, self.end)?;
-        self.end += added.len() as u64;
+        self.write(&added)?;
         self.index.extend(places);
+        Ok(())
+    }
+
+    fn write(&mut self, records: &[u8]) -> io::Result<()> {
+        self.pack.write_all_at(records, self.end)?;
+        self.added.update(records);
+        self.end += records.len() as u64;
         Ok(())
     }
 
@@ -216,9 +246,29 @@ impl Store {
         if root != Id::default() && !self.index.contains_key(&root) {
             return Err(corrupt("its root is missing"));
         }
-        self.pack.sync_data()?;
-        let head = Head { generation: self.head.generation, length: self.end, root, statement: statement.to_vec() };
-        head.write(&self.directory).map(|()| self.head = head)
+        if root == self.head.root && (self.is_renewal)(&self.head.statement, statement) {
+            self.head.statement = statement.to_vec();
+            return Ok(());
+        }
+        let (generation, start) = (self.head.generation, self.end);
+        let mut head = Head { generation, place: start..start, root, statement: statement.to_vec() };
+        if let Some(generation) = generation {
+            self.pack.sync_data()?;
+            head.write_released(&self.directory, generation)?;
+        } else {
+            self.write(&head.record()?)?;
+            head.place.end = self.end;
+            let is_first = self.head.place.is_empty();
+            let synced = if is_first { HEADER..HEADER } else { self.head.place.clone() };
+            Header { synced, newest: head.place.clone(), added: self.added.finalize().into() }.write(&self.pack)?;
+            self.pack.sync_data()?;
+            if is_first {
+                File::open(&self.directory)?.sync_all()?;
+            }
+            Header::synced(&head.place).write(&self.pack)?;
+        }
+        (self.head, self.added) = (head, blake3::Hasher::new());
+        Ok(())
     }
 
     /// Drops the obsolete blobs if they are the larger part, and says whether it has.
@@ -228,49 +278,76 @@ impl Store {
         }
         let (mut kept, mut queue) = (HashSet::new(), vec![self.head.root]);
         while let Some(id) = queue.pop() {
-            if self.index.get(&id).is_some_and(|(.., kind)| kept.insert(id) && *kind == NODE) {
+            if self.index.get(&id).is_some_and(|place| kept.insert(id) && place.kind == NODE) {
                 queue.extend(format::decode_node(&self.blob(&id, NODE)?)?.1.iter().filter(|id| !kept.contains(*id)));
             }
         }
         let mut places: Vec<_> = kept.into_iter().map(|id| (self.index[&id], id)).collect();
-        self.live = places.iter().map(|((_, length, _), _)| PREFIX + u64::from(*length)).sum();
+        self.live = places.iter().map(|(place, _)| PREFIX + u64::from(place.length)).sum();
         if self.end <= 2 * self.live + SLACK {
             return Ok(false);
         }
-        places.sort_unstable();
-        let head = Head { generation: self.head.generation + 1, length: self.live, ..self.head.clone() };
-        let (pack, mut index, mut end) = (open_pack(&self.directory, head.generation)?, HashMap::new(), 0);
-        let (mut out, mut record) = (io::BufWriter::with_capacity(1 << 20, &pack), Vec::new());
-        for ((offset, length, kind), id) in places {
-            record.resize(length as usize + size_of::<Id>() + 5, 0);
-            self.pack.read_exact_at(&mut record, offset - PREFIX)?;
-            out.write_all(&record)?;
-            index.insert(id, (end + PREFIX, length, kind));
-            end += record.len() as u64;
-        }
-        out.flush()?;
-        drop(out);
-        pack.sync_all()?;
-        head.write(&self.directory)?;
-        (self.head, self.pack, self.index, self.end) = (head, pack, index, end);
-        self.sizes = Mutex::default();
-        self.remove_other_packs().map(|()| true)
+        places.sort_unstable_by_key(|(place, _)| place.offset);
+        self.rewrite(&places).map(|()| true)
     }
 
+    /// Replaces the pack by one with only these blobs, in the present format.
+    fn rewrite(&mut self, places: &[(Place, Id)]) -> io::Result<()> {
+        let pending = PendingFile::create(&self.directory.join(PACK), WriteOptions::DURABLE)?;
+        let (mut out, mut record) = (io::BufWriter::with_capacity(1 << 20, pending.file()), Vec::new());
+        let (mut compressor, mut index, mut end) = (Compressor::new(LEVEL)?, HashMap::new(), HEADER);
+        out.seek(SeekFrom::Start(HEADER))?;
+        for (place, id) in places {
+            let moved = if self.head.generation.is_some() {
+                record.clear();
+                push_blob((&mut record, end), Some(&mut compressor), (id, place.kind, &self.stored(place)?))?
+            } else {
+                record.resize(place.length as usize + size_of::<Id>() + 5, 0);
+                self.pack.read_exact_at(&mut record, place.offset - PREFIX)?;
+                Place { offset: end + PREFIX, ..*place }
+            };
+            out.write_all(&record)?;
+            index.insert(*id, moved);
+            end += record.len() as u64;
+        }
+        let commit = self.head.record()?;
+        let head = Head { generation: None, place: end..end + commit.len() as u64, ..self.head.clone() };
+        out.write_all(&commit)?;
+        out.flush()?;
+        drop(out);
+        Header::synced(&head.place).write(pending.file())?;
+        let pack = pending.commit()?;
+        if if_found(fs::remove_file(self.directory.join(RELEASED_HEAD)))?.is_some() {
+            File::open(&self.directory)?.sync_all()?;
+        }
+        (self.end, self.live, self.added) = (head.place.end, end, blake3::Hasher::new());
+        (self.head, self.pack, self.index, self.sizes) = (head, pack, index, Mutex::default());
+        self.remove_other_packs()
+    }
+
+    /// Also removes the temporary file of an interrupted compaction.
     fn remove_other_packs(&self) -> io::Result<()> {
-        let current = format!("pack-{}", self.head.generation);
-        let is_other = |name: &str| name.starts_with("pack-") && name != current;
+        let current = self.head.pack();
+        let is_other = |name: &str| name.trim_start_matches('.').starts_with("pack-") && name != current;
         let entries = fs::read_dir(&self.directory)?.flatten();
         entries
             .filter(|one| one.file_name().to_str().is_some_and(is_other))
             .try_for_each(|one| fs::remove_file(one.path()))
     }
 
+    fn stored(&self, place: &Place) -> io::Result<Vec<u8>> {
+        let mut body = vec![0; place.length as usize];
+        self.pack.read_exact_at(&mut body, place.offset).map(|()| body)
+    }
+
     fn blob(&self, id: &Id, kind: u8) -> io::Result<Vec<u8>> {
-        let found = self.index.get(id).filter(|(.., its)| *its == kind);
-        let (offset, length, _) = found.ok_or_else(|| corrupt("a blob is missing"))?;
-        let mut body = vec![0; *length as usize];
-        self.pack.read_exact_at(&mut body, *offset)?;
+        let place =
+            self.index.get(id).filter(|place| place.kind == kind).ok_or_else(|| corrupt("a blob is missing"))?;
+        let mut body = self.stored(place)?;
+        if place.length < place.size {
+            // Bytes that are no frame fail the check of the hash.
+            body = zstd::bulk::decompress(body.get(4..).unwrap_or_default(), place.size as usize).unwrap_or_default();
+        }
         if format::id_of(kind, &body) == *id { Ok(body) } else { Err(corrupt("a blob does not match its hash")) }
     }
 
@@ -304,8 +381,8 @@ impl Store {
     }
 
     fn measure(&self, id: &Id, sizes: &mut HashMap<Id, u64>, depth: u32) -> io::Result<u64> {
-        if let Some((_, length, DATA)) = self.index.get(id) {
-            return Ok(u64::from(*length));
+        if let Some(Place { size, kind: DATA, .. }) = self.index.get(id) {
+            return Ok(u64::from(*size));
         }
         if let Some(size) = sizes.get(id) {
             return Ok(*size);
@@ -322,7 +399,7 @@ impl Store {
     }
 
     fn is_list(&self, id: &Id) -> io::Result<bool> {
-        let Some((offset, _, NODE)) = self.index.get(id) else { return Ok(false) };
+        let Some(Place { offset, kind: NODE, .. }) = self.index.get(id) else { return Ok(false) };
         let mut first = [0];
         self.pack.read_exact_at(&mut first, *offset).map(|()| first == [1])
     }

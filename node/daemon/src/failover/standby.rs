@@ -39,6 +39,15 @@ pub(super) fn statement(store: &Path) -> Option<Signed<Checkpoint>> {
     decode(&Head::read(store).ok()??.statement).ok()
 }
 
+/// Whether a statement differs from the stored one only in its number and time. A takeover accepts either, so the disk needs only one.
+fn is_renewal(stored: &[u8], new: &[u8]) -> bool {
+    let (Ok(stored), Ok(new)) = (decode::<Signed<Checkpoint>>(stored), decode::<Signed<Checkpoint>>(new)) else {
+        return false;
+    };
+    stored.author == new.author
+        && new.body == Checkpoint { sequence: new.body.sequence, taken: new.body.taken, ..stored.body }
+}
+
 /// Whether `owner` may send a container's checkpoints to `me` in this term.
 fn has_role(state: &State, me: SiteId, owner: SiteId, container: &ContainerId, term: Height) -> bool {
     state.container(container).is_some_and(|known| known.owner == owner)
@@ -118,7 +127,7 @@ impl Protector {
                 }));
                 has_checkpoint
             };
-            let mut store = Store::open(&directory)?;
+            let mut store = Store::open(&directory)?.with_renewals(is_renewal);
             let mut is_checked = check(&store);
             let stored = |store: &Store| {
                 // The first checkpoint is reported after its readiness check; later ones before it, so as not to wait

@@ -2,16 +2,23 @@
 
 use std::fs::{self, File};
 use std::io;
+use std::os::unix::fs::FileExt;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 
-use godwit_pack::{Head, Id, Sender, Store, read_directory, write_directory};
+use crate::{Head, Id, Sender, Store, read_directory, write_directory};
+
+/// Statements that begin with the same word stand for each other.
+fn is_renewal(stored: &[u8], new: &[u8]) -> bool {
+    stored.starts_with(b"idle") && new.starts_with(b"idle")
+}
 
 fn session<T>(directory: &Path, send: impl FnOnce(&mut Sender) -> T) -> (T, io::Result<()>) {
     let (ours, theirs) = UnixStream::pair().unwrap();
     std::thread::scope(|scope| {
         let accept = |_: &Id, statement: &[u8]| if statement == b"bad" { Err(io::Error::other("no")) } else { Ok(()) };
-        let store = scope.spawn(move || Store::open(directory)?.receive(&theirs, &theirs, accept, |_| ()));
+        let store = scope
+            .spawn(move || Store::open(directory)?.with_renewals(is_renewal).receive(&theirs, &theirs, accept, |_| ()));
         let mut sender = Sender::new(Box::new(ours.try_clone().unwrap()), Some(Box::new(ours))).unwrap();
         let sent = send(&mut sender);
         drop(sender);
@@ -101,4 +108,93 @@ fn a_backup_restores_its_files_and_no_damaged_one_restores_others() {
         damaged[at] ^= 1;
         assert!(restore(&damaged).ok().is_none_or(|content| content == page(1).repeat(3)));
     }
+}
+
+fn pack(directory: &Path) -> Vec<u8> {
+    fs::read(directory.join("pack-v2")).unwrap()
+}
+
+#[test]
+fn a_renewed_checkpoint_writes_nothing_and_any_other_is_stored() {
+    let directory = tempfile::tempdir().unwrap();
+    let send = |pages, statement: &[u8]| session(directory.path(), |sender| checkpoint(sender, pages, statement)).0;
+    send(0..10, b"idle 1").unwrap();
+    let before = pack(directory.path());
+    send(0..10, b"idle 2").unwrap();
+    assert!(pack(directory.path()) == before);
+    send(0..11, b"idle 3").unwrap();
+    assert_holds(directory.path(), 0..11, b"idle 3");
+    send(0..11, b"stopped").unwrap();
+    assert_holds(directory.path(), 0..11, b"stopped");
+}
+
+#[test]
+fn data_is_stored_compressed_and_measured_at_its_own_size() {
+    let directory = tempfile::tempdir().unwrap();
+    let text = |number: u32| format!("{number:8}").repeat(512).into_bytes();
+    let send = |sender: &mut Sender| {
+        let ids = (0..200).map(|number| sender.data(&text(number))).collect::<io::Result<_>>()?;
+        sender.node(&[], ids).and_then(|root| sender.commit(Some(root), b""))
+    };
+    session(directory.path(), send).0.unwrap();
+    assert!(pack(directory.path()).len() < 200 * 4096 / 10);
+    let store = Store::open(directory.path()).unwrap();
+    assert_eq!(store.expanded_size(&store.head().root).unwrap(), 201 * 4096);
+    let stored = store.node(&store.head().root).unwrap().children.into_iter().map(|id| store.data(&id).unwrap());
+    assert!(stored.eq((0..200).map(text)));
+}
+
+#[test]
+fn a_loss_of_power_before_the_sync_leaves_one_of_the_two_checkpoints_whichever_sectors_were_written() {
+    let directory = tempfile::tempdir().unwrap();
+    let (path, file) = (directory.path(), directory.path().join("pack-v2"));
+    session(path, |sender| checkpoint(sender, 0..3, b"first")).0.unwrap();
+    let old = pack(path);
+    session(path, |sender| checkpoint(sender, 2..5, b"second")).0.unwrap();
+    let mut new = pack(path);
+    // The header as it is during the sync.
+    let header = [&old[..24], &new[24..40], blake3::hash(&new[old.len()..]).as_bytes()].concat();
+    new[..104].copy_from_slice(&[&header[..], blake3::hash(&header).as_bytes()].concat());
+
+    for lost in (old.len()..new.len()).step_by(512) {
+        let mut holed = new.clone();
+        holed[lost..new.len().min(lost + 512)].fill(0);
+        for torn in [&holed[..], &new[..lost], &[&old[..512], &new[512..]].concat()] {
+            fs::write(&file, torn).unwrap();
+            assert_holds(path, 0..3, b"first");
+        }
+    }
+    fs::write(&file, &new).unwrap();
+    assert_holds(path, 2..5, b"second");
+    // Once it is known to be synced, damage does not bring the first one back.
+    File::options().write(true).open(&file).unwrap().write_all_at(b"rot", new.len() as u64 - 3).unwrap();
+    assert_eq!(Store::open(path).unwrap_err().kind(), io::ErrorKind::InvalidData);
+}
+
+#[test]
+fn a_store_of_an_earlier_release_keeps_its_format_until_its_compaction() {
+    let directory = tempfile::tempdir().unwrap();
+    let (path, zeros) = (directory.path(), [0; 4096]);
+    let id = *blake3::hash(&zeros).as_bytes();
+    let blobs = [&id[..], &[0], &4096_u32.to_le_bytes(), &zeros].concat();
+    let head = [&b"gwpack\0\x01"[..], &3_u64.to_le_bytes(), &(blobs.len() as u64).to_le_bytes(), &id, b"old"].concat();
+    fs::write(path.join("pack-3"), blobs).and_then(|()| fs::write(path.join("head"), head)).unwrap();
+    assert_eq!(Store::open(path).unwrap().data(&id).unwrap(), zeros);
+    let files = || {
+        let mut names = Vec::from_iter(fs::read_dir(path).unwrap().map(|file| file.unwrap().file_name()));
+        names.sort();
+        names
+    };
+    session(path, |sender| checkpoint(sender, 0..17_000, b"large")).0.unwrap();
+    assert_holds(path, 0..17_000, b"large");
+    assert_eq!(files(), ["head", "pack-3"]);
+
+    // A new session counts the blobs in use anew.
+    let shrink = |sender: &mut Sender| {
+        checkpoint(sender, 0..5, b"small")?;
+        checkpoint(sender, 4..9, b"new")
+    };
+    session(path, shrink).0.unwrap();
+    assert_holds(path, 4..9, b"new");
+    assert_eq!(files(), ["pack-v2"]);
 }
