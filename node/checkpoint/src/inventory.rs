@@ -11,6 +11,7 @@ mod connections;
 mod descriptors;
 mod devices;
 mod failures;
+mod idleness;
 mod limits;
 mod losses;
 mod multicast;
@@ -39,6 +40,8 @@ pub use connections::{ConnectionSurvey, Connections};
 pub use descriptors::DescriptorState;
 pub use devices::{HeldDevice, device_obstacles, held_devices};
 pub use failures::failures;
+#[doc(hidden)]
+pub use idleness::{Idleness, Surroundings};
 #[doc(hidden)]
 pub use losses::InotifyQueues;
 pub use losses::{NEEDS_PATCHES, NEEDS_REPAIRS, fleeting_losses, losses, open_listing};

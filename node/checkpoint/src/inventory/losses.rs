@@ -6,7 +6,7 @@ mod file_identity;
 mod link_local;
 mod local_connections;
 mod settings;
-mod tmpfs;
+pub(super) mod tmpfs;
 mod unix_sockets;
 mod watches;
 

@@ -4,6 +4,8 @@
 //! Invariant: a sleeper's checkpoint is saved with its files in any case, because it may hold writes that they lack.
 //! Invariant: the freeze waits for the network only when more has changed than the sender buffers.
 
+mod idle;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
@@ -12,7 +14,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use godwit_checkpoint::criu::Tree;
-use godwit_checkpoint::inventory::{Carried, Databases, Obstacle, device_obstacles, failures, shared_objects};
+use godwit_checkpoint::inventory::{
+    Carried, Databases, Obstacle, Surroundings, device_obstacles, failures, shared_objects,
+};
 use godwit_checkpoint::saved::{FrozenMemory, MemorySaver};
 use godwit_layer::Moment;
 use godwit_options::clock::now;
@@ -42,7 +46,8 @@ use crate::exec::Pauses;
 use crate::migration::dump::BriefDump;
 use crate::migration::preflight;
 use crate::migration::process::Init;
-use crate::migration::saved::{GROUP, INFO, MemberSaver, Saved, SavedInfo, Saver, SaverState};
+use crate::migration::saved::{GROUP, INFO, LastDump, Saved, SavedInfo, Saver, SaverState};
+use crate::migration::slept::SleepStart;
 use crate::network::Routes;
 use crate::{Deploy, ErrorKind, NextHop, Spec, State};
 
@@ -269,19 +274,47 @@ struct CheckedMember<'a> {
     external: Vec<String>,
 }
 
-/// The instant of a freeze, its duration, and the memory of each running member, if that was read in it.
-type Captured = (Time, Duration, Vec<FrozenMemory>);
+/// The result of a freeze.
+struct Captured {
+    taken: Time,
+    frozen: Duration,
+    /// The memory of each running member, if that was read.
+    memory: Vec<FrozenMemory>,
+    /// The dump, if later checkpoints may repeat it.
+    dump: Option<LastDump>,
+}
+
+impl Captured {
+    const fn files(taken: Time, frozen: Duration) -> Self {
+        Self { taken, frozen, memory: Vec::new(), dump: None }
+    }
+}
+
+/// Adds the node of each member, and returns the root.
+fn add_root(sender: &mut Sender, members: &[Vec<Id>]) -> io::Result<Id> {
+    let nodes = members.iter().map(|children| sender.node(&[], children.clone())).collect::<io::Result<Vec<_>>>()?;
+    if let [only] = nodes[..] { Ok(only) } else { sender.node(GROUP, nodes) }
+}
 
 impl<E: Engine> SaveJob<E> {
     fn run(&self, saver: &mut SaverState, memory: Option<HookRequest>) -> Result<Saved, ErrorKind> {
         saver.sender.begin().map_err(ErrorKind::Pack)?;
-        self.members.iter().try_for_each(|one| self.describe(one, saver))?;
-        let (taken, frozen, memory) = match self.members[0].spec.deploy.kind {
+        if let Some(last) = saver.last_dump.take().filter(|_| saver.skips_idle && memory.is_some())
+            && let Some(saved) = self.repeat_if_idle(saver, &last)?
+        {
+            saver.last_dump = Some(last);
+            return Ok(saved);
+        }
+        self.members.iter().try_for_each(|one| self.describe(one, saver, None))?;
+        let Captured { taken, frozen, memory, dump } = match self.members[0].spec.deploy.kind {
             Kind::Stateless if saver.is_backup || self.has_lasting_volume() => self.capture(saver, None)?,
-            Kind::Stateless => (now(), Duration::ZERO, Vec::new()),
+            Kind::Stateless => Captured::files(now(), Duration::ZERO),
             Kind::Stateful => self.capture(saver, memory)?,
         };
-        Ok(Saved { root: self.assemble(saver, &memory).map_err(ErrorKind::Pack)?, taken, frozen })
+        let children = self.assemble(saver, &memory).map_err(ErrorKind::Pack)?;
+        let root = add_root(&mut saver.sender, &children).map_err(ErrorKind::Pack)?;
+        saver.last_dump = dump.map(|dump| LastDump { children, ..dump });
+        Ok(Saved { root, taken, frozen })
     }
 
     fn has_lasting_volume(&self) -> bool {
@@ -297,7 +330,12 @@ impl<E: Engine> SaveJob<E> {
     }
 
     /// Writes the files that describe a container into a new directory.
-    fn describe(&self, member: &SavedMember, saver: &SaverState) -> Result<(), ErrorKind> {
+    fn describe(
+        &self,
+        member: &SavedMember,
+        saver: &SaverState,
+        idle_since: Option<&SleepStart>,
+    ) -> Result<(), ErrorKind> {
         let SavedMember { found, spec, init, dir, .. } = member;
         let has_streams = spec.deploy.kind == Kind::Stateful && init.is_some();
         let mut info = SavedInfo {
@@ -309,7 +347,7 @@ impl<E: Engine> SaveJob<E> {
                 && (self.members.len() > 1 || spec.deploy.options.host.schedule.is_some()),
             lacks_layer: saver.is_backup && found.upper().is_none(),
             needs: member.needs.clone(),
-            asleep_since: None,
+            asleep_since: idle_since.filter(|_| init.is_some()).cloned(),
         };
         checkpoint_dir::begin(dir)?;
         if member.sleeping().is_some() {
@@ -336,7 +374,7 @@ impl<E: Engine> SaveJob<E> {
         }
         if self.running().is_empty() {
             let taken = now();
-            return saver.round_of_files(Moment::Stopped).map(|_| (taken, Duration::ZERO, Vec::new()));
+            return saver.round_of_files(Moment::Stopped).map(|_| Captured::files(taken, Duration::ZERO));
         }
         // A session's first round reads the whole container. The freeze keeps the usual priority.
         if saver.sender.sent() == 0 {
@@ -371,7 +409,7 @@ impl<E: Engine> SaveJob<E> {
             tokio.block_on(all(running.iter().map(|(one, _)| fences.pause(engine, one.container, &one.found))));
         let (taken, read) = (now(), paused.and_then(|_| saver.round_of_files(Moment::Stopped)));
         tokio.block_on(all(running.iter().map(|(one, _)| fences.unpause(engine, one.container, Some(&one.found)))))?;
-        read.map(|_| (taken, began.elapsed(), Vec::new()))
+        read.map(|_| Captured::files(taken, began.elapsed()))
     }
 
     fn capture_all(&self, saver: &mut SaverState, released: &[Released]) -> Result<Captured, ErrorKind> {
@@ -382,6 +420,11 @@ impl<E: Engine> SaveJob<E> {
         });
         let mut checked = checked.collect::<Result<Vec<_>, _>>()?;
         preflight::refuse(preflight::await_transient(|| self.shared_objects())?)?;
+
+        // A GPU computes while the threads wait.
+        let may_idle = saver.skips_idle && !released.iter().any(|one| one.has_gpu_state);
+        let surroundings: Option<Vec<_>> =
+            checked.iter().map(|one| may_idle.then(|| Surroundings::of(one.init.pid))?).collect();
 
         let (_turn, criu) = (self.turn()?, &self.config.criu);
         let dumps = side_by_side(checked.iter_mut().collect(), |one| {
@@ -400,12 +443,16 @@ impl<E: Engine> SaveJob<E> {
 
         let (began, taken) = (Instant::now(), now());
         let captured = self.route(NextHop::Nowhere).and_then(|()| {
-            BriefDump::run_all(self.freeze_together(dumps)?, |trees| self.read_frozen(saver, &mut checked, trees))
+            BriefDump::run_all(self.freeze_together(dumps)?, |trees| {
+                let (carried, memory) = self.read_frozen(saver, &mut checked, trees)?;
+                let dump = surroundings.and_then(|its| idle::watch(&checked, trees, its, &carried));
+                Ok((carried, memory, dump))
+            })
         });
         self.hold_loopback(false).and(self.route(NextHop::Here))?;
-        let (frozen, (carried, memory)) = (began.elapsed(), captured?);
+        let (frozen, (carried, memory, dump)) = (began.elapsed(), captured?);
         checked.iter().zip(&carried).try_for_each(|(one, its)| checkpoint_dir::write_carried(&one.member.dir, its))?;
-        Ok((taken, frozen, memory))
+        Ok(Captured { taken, frozen, memory, dump })
     }
 
     fn preflight<'a>(&self, member: &'a SavedMember, init: Init) -> Result<CheckedMember<'a>, ErrorKind> {
@@ -476,24 +523,21 @@ impl<E: Engine> SaveJob<E> {
         Ok((carried, memory))
     }
 
-    /// Sends the rest of the checkpoint, for which no member need be frozen, and returns the root.
-    fn assemble(&self, saver: &mut SaverState, frozen: &[FrozenMemory]) -> io::Result<Id> {
+    /// Sends the rest of the checkpoint, for which no member need be frozen, and returns the children of each member's node.
+    fn assemble(&self, saver: &mut SaverState, frozen: &[FrozenMemory]) -> io::Result<Vec<Vec<Id>>> {
         let (SaverState { sender, members, .. }, mut frozen, mut nodes) = (saver, frozen.iter(), Vec::new());
         sender.flush()?;
-        for (member @ SavedMember { dir, .. }, MemberSaver { memory, trees, asleep, .. }) in
-            self.members.iter().zip(members)
-        {
-            let trees = trees.iter_mut().map(|tree| tree.finish(sender)).collect::<io::Result<_>>()?;
-            let mut children = vec![write_directory(sender, dir)?, sender.node(&[], trees)?];
-            if let Some(memory) = memory
+        for (member @ SavedMember { dir, .. }, sent) in self.members.iter().zip(members) {
+            let mut children = vec![write_directory(sender, dir)?, sent.finish_trees(sender)?];
+            if let Some(memory) = &sent.memory
                 && let Some(frozen) = frozen.next()
             {
                 children.extend([write_directory(sender, &dir.join(IMAGES))?, memory.finish(sender, frozen)?]);
             } else {
-                children.extend(member.send_sleeping(sender, asleep)?);
+                children.extend(member.send_sleeping(sender, &mut sent.asleep)?);
             }
-            nodes.push(sender.node(&[], children)?);
+            nodes.push(children);
         }
-        if let [only] = nodes[..] { Ok(only) } else { sender.node(GROUP, nodes) }
+        Ok(nodes)
     }
 }

@@ -238,7 +238,7 @@ pub(crate) fn refuse_foreign(init: Init, foreign: &ForeignProcesses) -> Result<(
 }
 
 /// Whether a container has shared memory, semaphores or messages of System V, by any process of it.
-pub(super) fn has_sysv_objects(pid: u32) -> Result<bool, ErrorKind> {
+pub(crate) fn has_sysv_objects(pid: u32) -> Result<bool, ErrorKind> {
     Ok(first_sysv_object(pid)?.is_some())
 }
 

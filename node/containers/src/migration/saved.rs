@@ -13,8 +13,9 @@ use std::io;
 use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use godwit_checkpoint::inventory::{Carried, Idleness};
 use godwit_checkpoint::pages::{Connection, Server};
 use godwit_checkpoint::saved::{MemorySaver, SavedMemory};
 use godwit_layer::{Form, Moment, TreeSaver};
@@ -70,7 +71,7 @@ pub struct SavedInfo {
     /// What its processes need of a machine. An earlier release records none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub needs: Option<ProcessNeeds>,
-    /// When its processes fell asleep; none if they ran.
+    /// When its processes fell asleep, or the dump since which they have been idle. A restore advances their clocks from then on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub asleep_since: Option<SleepStart>,
 }
@@ -103,6 +104,19 @@ pub struct SaverState {
     pub stopped: BTreeSet<ContainerId>,
     /// The container's state, and then each follower's.
     pub members: Vec<MemberSaver>,
+    /// Whether idle processes keep their last dump.
+    pub(crate) skips_idle: bool,
+    pub(crate) last_dump: Option<LastDump>,
+}
+
+/// A dump that also stands for later instants, for as long as its processes are idle.
+pub(crate) struct LastDump {
+    pub since: SleepStart,
+    pub at: Instant,
+    /// For each running member.
+    pub processes: Vec<(Init, Idleness, Carried)>,
+    /// The children of each member's node.
+    pub children: Vec<Vec<Id>>,
 }
 
 /// The files and pages of one container that the store has.
@@ -135,6 +149,8 @@ impl Saver {
             followers,
             stopped,
             members,
+            skips_idle: false,
+            last_dump: None,
         })))
     }
 
@@ -157,6 +173,12 @@ impl Saver {
     #[doc(hidden)]
     pub fn set_stopped(&self, members: BTreeSet<ContainerId>) {
         self.state().stopped = members;
+    }
+
+    /// Sets whether idle processes keep their last dump. The site that restores it must then advance their clocks.
+    #[doc(hidden)]
+    pub fn set_skips_idle(&self, skips_idle: bool) {
+        self.state().skips_idle = skips_idle;
     }
 
     /// Leaves the tracking of the container's memory to a pre-copy: a page can have only one tracker.
@@ -200,6 +222,12 @@ impl MemberSaver {
             self.memory.get_or_insert_with(|| MemorySaver::new(init.pid));
         }
         Ok(())
+    }
+
+    /// Adds the node of its trees, as of their last round.
+    pub(crate) fn finish_trees(&mut self, sender: &mut Sender) -> io::Result<Id> {
+        let trees = self.trees.iter_mut().map(|tree| tree.finish(sender)).collect::<io::Result<_>>()?;
+        sender.node(&[], trees)
     }
 }
 

@@ -13,8 +13,6 @@ use crate::inventory::{Obstacle, Terms, namespace};
 pub(super) fn losses(tree: &Tree, terms: Terms) -> Vec<Obstacle> {
     let Some(pid) = tree.pids().next().filter(|pid| namespace(*pid, *pid, "mnt") != "host") else { return Vec::new() };
     let Ok(mounts) = Process::new(pid.cast_signed()).and_then(|process| process.mountinfo()) else { return Vec::new() };
-    let is_own =
-        |mount: &&MountInfo| mount.fs_type == "tmpfs" && mount.root == "/" && mount.mount_options.contains_key("rw");
     let loss = |mount: &MountInfo| {
         if mount.mount_point == Path::new("/dev") {
             let file = find(pid, &mount.mount_point, |_, file| file.is_file() && file.len() > 0)?;
@@ -31,17 +29,26 @@ pub(super) fn losses(tree: &Tree, terms: Terms) -> Vec<Obstacle> {
         let file = find(pid, &mount.mount_point, |path, _| has_xattrs(path))?;
         Some(Obstacle::of_container(format!("would lose the xattrs or ACL of {}", file.display()), remedy))
     };
-    mounts.0.iter().filter(is_own).filter_map(loss).collect()
+    mounts.0.iter().filter(|mount| is_own(mount)).filter_map(loss).collect()
 }
 
-/// The path in the container of the first entry that is lost. Stays on the file system at `mount_point`.
-fn find(pid: u32, mount_point: &Path, is_lost: impl Fn(&Path, &Metadata) -> bool) -> Option<PathBuf> {
+/// Whether a mount is a writable tmpfs, and no part of one that is bound from elsewhere.
+pub(in crate::inventory) fn is_own(mount: &MountInfo) -> bool {
+    mount.fs_type == "tmpfs" && mount.root == "/" && mount.mount_options.contains_key("rw")
+}
+
+/// The path in the container of the first entry that matches. Stays on the file system at `mount_point`.
+pub(in crate::inventory) fn find(
+    pid: u32,
+    mount_point: &Path,
+    mut matches: impl FnMut(&Path, &Metadata) -> bool,
+) -> Option<PathBuf> {
     let root = PathBuf::from(format!("/proc/{pid}/root"));
     let mut paths = vec![root.join(mount_point.strip_prefix("/").ok()?)];
     let device = fs::symlink_metadata(&paths[0]).ok()?.dev();
     while let Some(path) = paths.pop() {
         let Some(file) = fs::symlink_metadata(&path).ok().filter(|file| file.dev() == device) else { continue };
-        if is_lost(&path, &file) {
+        if matches(&path, &file) {
             return Some(Path::new("/").join(path.strip_prefix(&root).ok()?));
         }
         if file.is_dir() {
