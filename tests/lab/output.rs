@@ -2,7 +2,9 @@
 
 use anyhow::{Result, ensure};
 use godwit_tests::genesis::Settings;
+use godwit_tests::mesh::Load;
 use godwit_tests::wait::LONG;
+use godwit_tests::workload::check_log;
 use godwit_tests::{Lab, Mesh, Node};
 
 const IMAGE: &str = r#"
@@ -75,5 +77,23 @@ fn goes_on(mesh: &Mesh) -> Result<()> {
             ensure!(line == format!("<{number}>"), "at {} line {number} is {line:?}", owner.name);
         }
     }
+    Ok(())
+}
+
+#[test]
+fn a_container_that_returns_carries_only_the_log_that_the_site_lacks() -> Result<()> {
+    const LOG_MB: u64 = 3;
+    let settings = [Settings::usual(), Settings::usual().with("engine", "runc")];
+    let mesh = Mesh::joined_in_lab(&[], &settings)?;
+    mesh.deploy(mesh.node(1), mesh.node(1), &Load { log_mb: LOG_MB, ..Load::new("talker", 1) })?;
+    let mut sent = Vec::new();
+    for (from, to) in [("s1", "s2"), ("s2", "s1")] {
+        let (offer, target) = (mesh.moves("talker", from, to)?, mesh.named(to)?);
+        mesh.one_copy("talker")?;
+        check_log(&target.show(&["logs", "talker"])?, LOG_MB)?;
+        sent.push(target.timeline(&offer.offer)?.bytes.unwrap_or(u64::MAX));
+    }
+    println!("bytes of the move and of the return: {sent:?}");
+    ensure!(sent[0] > LOG_MB << 20 && sent[1] < (LOG_MB << 20) / 2, "{sent:?}");
     Ok(())
 }

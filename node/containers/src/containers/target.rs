@@ -23,7 +23,7 @@ use crate::blocking::on_thread;
 use crate::engine::{Container, Engine};
 use crate::logs::transfer::{self, LiveImport, Replay};
 use crate::migration::file_sync::tmpfs::IncomingTmpfs;
-use crate::migration::file_sync::{Incoming, follow_log};
+use crate::migration::file_sync::{Incoming, follow_known_log};
 use crate::migration::work_dir::WorkDir;
 use crate::network::{Range, outbound};
 use crate::{ErrorKind, Resumed, Spec, State};
@@ -140,13 +140,14 @@ impl<E: Engine> Containers<E> {
         source: PathBuf,
     ) -> Result<(), ErrorKind> {
         let (engine, found, work_dir) = (self.engine.clone(), self.expect(container).await?, self.work_dir(container));
+        let known = self.warm.log(container);
         on_thread(move || {
             // An earlier call has begun with it; after a restart the rest of it comes when the container is frozen.
             if pending.log().is_some() || transfer::is_begun(work_dir.root()) {
                 return Ok(());
             }
             let Some(replay) = pending.replay(&engine, &found, &work_dir)? else { return Ok(()) };
-            let (import, settling) = follow_log(replay, &source)?;
+            let (import, settling) = follow_known_log(replay, &source, known)?;
             // From here on a discard ends it.
             *pending.log() = Some(import);
             settling.wait()

@@ -17,6 +17,7 @@ use super::Containers;
 use super::source::Precopy;
 use crate::blocking::on_thread;
 use crate::engine::{Container, Engine};
+use crate::logs::known::KnownLog;
 use crate::migration::file_sync::tmpfs::IncomingTmpfs;
 use crate::migration::process::{Init, by_descriptor};
 use crate::migration::warm::WarmStore;
@@ -38,7 +39,7 @@ impl<E: Engine> Containers<E> {
     /// Keeps the memory and files of a frozen container that runs elsewhere. Precedes the end of its processes.
     pub(super) async fn keep_departed(&self, container: ContainerId, found: &Container, init: Init) {
         let precopy = self.precopies().remove(&container);
-        let (warm, mut dirs) = (self.warm.clone(), found.folders());
+        let (warm, mut dirs, log) = (self.warm.clone(), found.folders(), found.log.clone());
         let mounts = self.synced_tmpfs(container, found).await.unwrap_or_default();
         let keep = move || {
             // Only a pre-copy reuses pages, and a container's migration mode rarely changes.
@@ -52,8 +53,7 @@ impl<E: Engine> Containers<E> {
             }
             let roots: Vec<File> = mounts.iter().filter_map(|mount| mount.open().ok()).map(File::from).collect();
             dirs.extend(roots.iter().map(by_descriptor).map(PathBuf::from));
-            keep_files(&warm, container, &dirs, room);
-            Ok(())
+            keep_files(&warm, container, &dirs, log, room)
         };
         report(container, on_thread(keep).await);
     }
@@ -72,17 +72,27 @@ impl<E: Engine> Containers<E> {
                 warm.keep_pages(now(), container, pages);
             }
             let mounts = pending.tmpfs().take().map(IncomingTmpfs::into_dirs).unwrap_or_default();
-            keep_files(&warm, container, &[found.folders(), mounts].concat(), room);
-            Ok(())
+            keep_files(&warm, container, &[found.folders(), mounts].concat(), found.log, room)
         };
         report(container, on_thread(keep).await);
     }
 }
 
-fn keep_files(warm: &WarmStore, container: ContainerId, dirs: &[PathBuf], room: u64) {
+/// Keeps a container's files, and its log in the room that they leave.
+fn keep_files(
+    warm: &WarmStore,
+    container: ContainerId,
+    dirs: &[PathBuf],
+    log: PathBuf,
+    room: u64,
+) -> Result<(), ErrorKind> {
     if room > 0 {
-        warm.keep_files(now(), container, ChunkCache::collect(dirs, room, Instant::now() + scaled(READING_FILES)));
+        let files = ChunkCache::collect(dirs, room, Instant::now() + scaled(READING_FILES));
+        let room = room.saturating_sub(files.bytes());
+        warm.keep_files(now(), container, files);
+        warm.keep_log(now(), container, KnownLog::read(log.clone(), room).map_err(ErrorKind::io("read", &log))?);
     }
+    Ok(())
 }
 
 fn report(container: ContainerId, kept: Result<(), ErrorKind>) {

@@ -2,6 +2,7 @@
 //! object for each line; conmon prefixes each line with its time, its stream and whether it is complete, as Kubernetes does.
 
 pub(super) mod flush;
+pub(crate) mod known;
 pub mod output;
 pub(super) mod rotation;
 pub mod transfer;

@@ -76,6 +76,11 @@ impl Output {
         })
     }
 
+    /// Whether imported lines keep their times. An engine that reads them from the container's pipes gives them new ones.
+    pub(super) const fn keeps_times(&self) -> bool {
+        matches!(self.to, To::Conmon(_))
+    }
+
     pub(super) fn write_logged(&mut self, logged: &Logged) -> io::Result<()> {
         if logged.line.stderr != self.is_error && matches!(self.to, To::Streams(_)) {
             self.turn()?;

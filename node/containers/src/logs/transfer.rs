@@ -21,6 +21,7 @@ use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
 use std::net::Shutdown;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::Duration;
@@ -29,6 +30,7 @@ use godwit_deadline::scaled;
 use godwit_file::{PendingFile, WriteOptions};
 use godwit_layer::SessionError;
 
+use super::known::{Abridger, KnownLog};
 use super::output::{ENGINE_TIMEOUT, Output, last_of};
 use super::{Follower, Logged};
 use crate::{ErrorKind, logs};
@@ -44,6 +46,9 @@ const BATCHES_MAX: u32 = 32;
 
 /// Engines split lines at 16 KiB; six times as long in JSON, if nothing of it can be printed.
 const LINE_MAX: u64 = 1 << 20;
+
+/// How many times as long as here the same lines may be in the source's log, whose engine may write JSON.
+const EXPANSION_MAX: usize = 8;
 
 /// How often in a batch one stream waits until the engine has written down what the other has said, each time for
 /// [`WRITING`] or little more. Of a log that changes streams more often some lines may change places.
@@ -64,7 +69,17 @@ const SETTLING: Duration = Duration::from_secs(300);
 ///
 /// # Errors
 /// The other side is gone, and what it has said is not known.
-pub fn send(stream: &UnixStream, mut log: Follower, stop: &mpsc::Receiver<()>) -> Result<Follower, SessionError> {
+pub fn send(stream: &UnixStream, log: Follower, stop: &mpsc::Receiver<()>) -> Result<Follower, SessionError> {
+    send_abridged(stream, log, Abridger::default(), stop)
+}
+
+/// As [`send`], without the lines that the target has from an earlier stay.
+pub(crate) fn send_abridged(
+    stream: &UnixStream,
+    mut log: Follower,
+    mut abridger: Abridger,
+    stop: &mpsc::Receiver<()>,
+) -> Result<Follower, SessionError> {
     log.skip_excess()?;
     let mut output = BufWriter::new(stream);
     let mut pause = Duration::ZERO;
@@ -74,16 +89,18 @@ pub fn send(stream: &UnixStream, mut log: Follower, stop: &mpsc::Receiver<()>) -
             Err(RecvTimeoutError::Disconnected) => return Err(SessionError::Broken("the transfer was cancelled")),
             Err(RecvTimeoutError::Timeout) => {}
         }
-        let mut sent = 0;
-        while sent < BATCH
+        // A full batch ends with a run, so that the cuts stay those of the target.
+        let (mut sent, mut is_at_cut) = (0, true);
+        while (sent < BATCH || !is_at_cut)
             && let Some(line) = log.line()?
         {
             // No engine writes an empty one, which would end the batch.
             if !line.is_empty() {
-                write_line(&mut output, &line)?;
+                is_at_cut = abridger.write(&line, &mut output)?;
                 sent += line.len() + 1;
             }
         }
+        abridger.flush(&mut output)?;
         write_line(&mut output, b"")?;
         output.flush()?;
         (&mut &*stream).read_exact(&mut [0])?;
@@ -210,6 +227,8 @@ pub struct Replay {
     work_dir: PathBuf,
     /// What has come while the container ran.
     bytes: u64,
+    /// The lines that the source may refer to.
+    known: Option<Arc<KnownLog>>,
 }
 
 impl Replay {
@@ -229,7 +248,12 @@ impl Replay {
             };
             say().map_err(ErrorKind::io("import the log from", &again))?;
         }
-        Ok(Self { output, last: progress.source_line, work_dir: work_dir.to_owned(), bytes: 0 })
+        Ok(Self { output, last: progress.source_line, work_dir: work_dir.to_owned(), bytes: 0, known: None })
+    }
+
+    /// Tells the source which lines this site has from an earlier stay.
+    pub(crate) fn offer(&mut self, known: Arc<KnownLog>, source: &UnixStream) -> io::Result<()> {
+        self.known.insert(known).list(self.output.keeps_times(), source)
     }
 
     /// How many bytes have come while the container ran.
@@ -289,9 +313,9 @@ impl Replay {
         })
     }
 
-    /// Some lines from the source: how many bytes that were.
+    /// Replays some lines from the source, and returns their bytes in the source's log, estimated from above.
     fn batch(&mut self, from: &mut impl BufRead) -> Result<usize, Broken> {
-        let mut bytes = 0;
+        let (mut bytes, mut referred) = (0, Vec::<u8>::new());
         self.output.turns = TURNS_MAX;
         loop {
             let mut line = Vec::new();
@@ -307,6 +331,16 @@ impl Replay {
             }
             bytes += line.len() + 1;
             self.bytes += line.len() as u64 + 1;
+            let resolved = self.known.as_ref().map_or(Ok(None), |known| known.resolve(&line));
+            if let Some(lines) = resolved.map_err(SessionError::from)? {
+                bytes += lines.len() * EXPANSION_MAX;
+                referred = lines;
+                continue;
+            }
+            // Only with the line that ends their run, because an interrupted import continues after that.
+            for logged in std::mem::take(&mut referred).split(|byte| *byte == b'\n').filter_map(Logged::parse) {
+                self.output.write_logged(&logged).map_err(Broken::Engine)?;
+            }
             self.write_logged(line).map_err(Broken::Engine)?;
         }
     }
@@ -425,7 +459,6 @@ fn follow(
 #[cfg(test)]
 mod tests {
     use std::os::fd::OwnedFd;
-    use std::sync::Arc;
     use std::sync::atomic::AtomicBool;
     use std::sync::atomic::Ordering::Relaxed;
 
@@ -549,6 +582,36 @@ mod tests {
         assert!(replay.bytes() > 1_000_000);
         assert!(sites.stand(log, replay) < 1000);
         sites.check(60_010);
+    }
+
+    #[test]
+    fn a_return_carries_only_the_lines_that_the_target_lacks() {
+        // The target has the same lines with other times, and older ones that the source's engine has dropped.
+        let mut earlier = Sites::new();
+        earlier.write(100_000..103_000);
+        earlier.write(0..50_000);
+        let retimed = fs::read_to_string(earlier.path("log")).unwrap().replace(r#""t""#, r#""earlier""#);
+        fs::write(earlier.path("log"), retimed).unwrap();
+        let known = Arc::new(KnownLog::read(earlier.path("log"), u64::MAX).unwrap());
+        assert!((1..=10_000).contains(&KnownLog::read(earlier.path("log"), 10_000).unwrap().bytes()));
+
+        let mut sites = Sites::new();
+        sites.write(0..51_000);
+        let ((ours, theirs), mut replay, log) = (UnixStream::pair().unwrap(), sites.replay(), sites.follow());
+        replay.offer(known, &ours).unwrap();
+        let (stop, stopped) = mpsc::channel();
+        let source = thread::spawn(move || send_abridged(&theirs, log, Abridger::read(&theirs)?, &stopped));
+        let (import, settling) = LiveImport::start(replay, ours).unwrap();
+        settling.wait().unwrap();
+        sites.check(51_000);
+        drop(stop);
+        source.join().unwrap().unwrap_err();
+        let (replay, whole) = (import.stop().unwrap(), fs::metadata(sites.path("log")).unwrap().len());
+        assert!(replay.bytes() < whole / 10, "{} of {whole} bytes", replay.bytes());
+        // A source that has lost its place sends all lines, and none is logged twice.
+        sites.write(51_000..51_010);
+        sites.stand(sites.follow(), replay);
+        sites.check(51_010);
     }
 
     #[test]

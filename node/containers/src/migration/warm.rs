@@ -13,6 +13,8 @@ use godwit_protocol::policy::warm::{self, Purpose, WarmCopy, WarmLimits};
 use godwit_protocol::{Bytes, ContainerId, PerMille, Time};
 use parking_lot::Mutex;
 
+use crate::logs::known::KnownLog;
+
 /// The warm copies of a site. Clones are the same store. It keeps nothing before its first [measurement](Self::discount).
 #[derive(Clone, Debug, Default)]
 pub struct WarmStore(Arc<Mutex<Inner>>);
@@ -41,6 +43,7 @@ struct Inner {
 struct Entry {
     pages: Option<(Time, WarmPages)>,
     files: Option<(Time, Arc<ChunkCache>)>,
+    log: Option<(Time, Arc<KnownLog>)>,
     is_awaited: bool,
 }
 
@@ -77,6 +80,17 @@ impl WarmStore {
     pub fn keep_files(&self, now: Time, container: ContainerId, files: ChunkCache) {
         let files = (files.bytes() > 0).then(|| (now, Arc::new(files)));
         self.keep(now, container, |entry| std::mem::replace(&mut entry.files, files));
+    }
+
+    /// As [`Self::keep_pages`], for its log.
+    pub(crate) fn keep_log(&self, now: Time, container: ContainerId, log: KnownLog) {
+        let log = (log.bytes() > 0).then(|| (now, Arc::new(log)));
+        self.keep(now, container, |entry| std::mem::replace(&mut entry.log, log));
+    }
+
+    /// A container's log.
+    pub(crate) fn log(&self, container: ContainerId) -> Option<Arc<KnownLog>> {
+        self.0.lock().entries.get(&container)?.log.as_ref().map(|(_, log)| Arc::clone(log))
     }
 
     /// Takes a container's pages out, for a pre-copy.
@@ -162,12 +176,14 @@ impl Inner {
 impl Entry {
     fn bytes(&self) -> Bytes {
         let pages = self.pages.as_ref().map_or(0, |(_, pages)| pages.bytes());
-        Bytes(pages + self.files.as_ref().map_or(0, |(_, files)| files.bytes()))
+        let log = self.log.as_ref().map_or(0, |(_, log)| log.bytes());
+        Bytes(pages + log + self.files.as_ref().map_or(0, |(_, files)| files.bytes()))
     }
 
-    /// The time of its older part; none if it is empty.
+    /// The time of its oldest part; none if it is empty.
     fn kept(&self) -> Option<Time> {
-        self.pages.iter().map(|(kept, _)| *kept).chain(self.files.iter().map(|(kept, _)| *kept)).min()
+        let pages = self.pages.iter().map(|(kept, _)| *kept);
+        pages.chain(self.files.iter().map(|(kept, _)| *kept)).chain(self.log.iter().map(|(kept, _)| *kept)).min()
     }
 }
 

@@ -25,12 +25,16 @@ use std::time::Instant;
 pub use allocator::serve_allocations;
 use godwit_layer::Form;
 pub use source::{FinalSync, Outgoing};
-pub(crate) use target::apply_at;
 pub(super) use target::open;
 pub use target::{Incoming, Settling, Syncing, apply, follow_log};
+pub(crate) use target::{apply_at, follow_known_log};
 
 /// In place of a tree's number.
 const LOG: u8 = u8::MAX;
+
+/// Asks for the log without the lines that the target has. The source repeats this byte, and then reads the target's list. Godwit
+/// 0.3.0 knows no such tree, and closes the stream.
+const ABRIDGED_LOG: u8 = LOG - 1;
 
 /// The root of a tree to synchronise.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -220,6 +224,30 @@ mod tests {
         incoming.go_on(&merged);
         apply(Some(incoming), &[root(&upper)], &merged, |_| last.clone()).unwrap().wait().unwrap();
         assert!(merged.join("f").exists() && !upper.join("f").exists());
+    }
+
+    #[test]
+    fn a_source_of_an_earlier_release_is_asked_for_the_whole_log() {
+        use std::io::{Read, Write};
+
+        use crate::logs::output::Output;
+        use crate::logs::transfer::Replay;
+
+        let directory = tempfile::tempdir().unwrap();
+        let [socket, log] = ["socket", "log"].map(|name| directory.path().join(name));
+        let listener = UnixListener::bind(&socket).unwrap();
+        thread::spawn(move || {
+            for mut stream in listener.incoming().map_while(Result::ok) {
+                let mut which = [0];
+                if stream.read_exact(&mut which).is_ok() && which == [LOG] {
+                    stream.write_all(b"t stdout F one\n\n").and_then(|()| stream.read_exact(&mut which)).unwrap();
+                }
+            }
+        });
+        let replay = Replay::new(Output::conmon(&log).unwrap(), directory.path()).unwrap();
+        let (_import, settling) = follow_known_log(replay, &socket, Some(Arc::default())).unwrap();
+        settling.wait().unwrap();
+        assert_eq!(fs::read_to_string(log).unwrap(), "t stdout F one\n");
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::fs::File;
-use std::io::{BufWriter, Read};
+use std::io::{BufWriter, Read, Write};
 use std::net::Shutdown;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
@@ -15,8 +15,9 @@ use godwit_layer::{Base, Limits, Moment, Scanner, Sender, SessionError, changes}
 use godwit_oci::synced::SyncedTmpfs;
 use godwit_options::error::chain;
 
-use super::{LOG, SyncRoot, micros, tmpfs};
+use super::{ABRIDGED_LOG, LOG, SyncRoot, micros, tmpfs};
 use crate::ErrorKind;
+use crate::logs::known::Abridger;
 use crate::logs::{Follower, transfer};
 
 /// Between two rounds, at least and at most: four times as long as the scan took, so that moving takes a fifth of its threads.
@@ -177,6 +178,10 @@ fn send(
     stream.set_read_timeout(None)?;
     if which[0] == LOG {
         return transfer::send(stream, Follower::new(log), stop).map(Kept::Log);
+    }
+    if which[0] == ABRIDGED_LOG {
+        (&mut &*stream).write_all(&which)?;
+        return transfer::send_abridged(stream, Follower::new(log), Abridger::read(stream)?, stop).map(Kept::Log);
     }
     let index = usize::from(which[0]);
     let (path, mut scanner) = if let Some(root) = roots.get(index) {

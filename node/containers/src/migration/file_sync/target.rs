@@ -1,7 +1,7 @@
 //! The target's side of file synchronisation: applies rounds of changes, then the last ones before the restore.
 
 use std::fs::File;
-use std::io::{self, Write};
+use std::io::{self, Read, Write};
 use std::net::Shutdown;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
@@ -15,9 +15,10 @@ use godwit_deadline::scaled;
 use godwit_layer::{ChunkCache, Form, LayerError, Limits, Receiver, SessionError};
 use parking_lot::Mutex;
 
-use super::{LOG, SyncRoot, micros};
+use super::{ABRIDGED_LOG, LOG, SyncRoot, micros};
 use crate::ErrorKind;
 use crate::disk::{free_bytes, tree_size};
+use crate::logs::known::KnownLog;
 use crate::logs::transfer::{self, LiveImport, Replay};
 
 /// A round with less is as good as none: 8 ms at 1 Gbit/s.
@@ -33,6 +34,9 @@ const SETTLING: Duration = Duration::from_secs(3600);
 const TRIES: u32 = 20;
 
 const AGAIN: Duration = Duration::from_millis(250);
+
+/// A source that has not accepted a request for an abridged log by then is asked for the whole one.
+const ANSWER: Duration = Duration::from_secs(10);
 
 /// What a site's disk keeps free.
 const RESERVE: u64 = 64 << 20;
@@ -188,8 +192,8 @@ impl Settling {
 
 impl Receiving {
     fn start(index: usize, root: SyncRoot, mut receiver: Receiver, source: &Path) -> Result<Self, ErrorKind> {
-        let which = u8::try_from(index).ok().filter(|which| *which != LOG);
-        let which = which.ok_or_else(|| ErrorKind::Unsupported("more than 254 volumes".into()))?;
+        let which = u8::try_from(index).ok().filter(|which| *which < ABRIDGED_LOG);
+        let which = which.ok_or_else(|| ErrorKind::Unsupported("more than 253 volumes".into()))?;
         let (settle, settled) = mpsc::channel();
         let (go_on, mounted) = mpsc::channel();
         let (line, bytes) = (Arc::new(SourceLink::default()), Arc::new(AtomicU64::new(0)));
@@ -322,12 +326,26 @@ pub(crate) fn apply_at(
 /// # Errors
 /// [`ErrorKind::Io`].
 pub fn follow_log(replay: Replay, source: &Path) -> Result<(LiveImport, transfer::Settling), ErrorKind> {
-    let connect = || {
-        let mut stream = UnixStream::connect(source)?;
-        stream.write_all(&[LOG])?;
-        LiveImport::start(replay, stream)
+    follow_known_log(replay, source, None)
+}
+
+/// As [`follow_log`], and asks only for the lines that this site does not have from an earlier stay.
+pub(crate) fn follow_known_log(
+    mut replay: Replay,
+    source: &Path,
+    known: Option<Arc<KnownLog>>,
+) -> Result<(LiveImport, transfer::Settling), ErrorKind> {
+    let open =
+        |which: u8| UnixStream::connect(source).and_then(|mut stream| stream.write_all(&[which]).map(|()| stream));
+    let mut open_abridged = |known: Arc<KnownLog>| -> io::Result<UnixStream> {
+        let mut stream = open(ABRIDGED_LOG)?;
+        stream.set_read_timeout(Some(scaled(ANSWER)))?;
+        stream.read_exact(&mut [0])?;
+        stream.set_read_timeout(None)?;
+        replay.offer(known, &stream).map(|()| stream)
     };
-    connect().map_err(ErrorKind::io("follow the log from", source))
+    let stream = known.and_then(|known| open_abridged(known).ok()).map_or_else(|| open(LOG), Ok);
+    stream.and_then(|stream| LiveImport::start(replay, stream)).map_err(ErrorKind::io("follow the log from", source))
 }
 
 pub(crate) fn open(root: &SyncRoot, merged: Option<&Path>) -> Result<Receiver, ErrorKind> {
