@@ -29,8 +29,9 @@ use super::loop_core::LoopCore;
 /// The interval at which gossip is passed to the failure detector.
 const WATCH: Millis = Millis(1_000);
 const WATCH_LARGE_MESH: Millis = Millis(4_000);
-/// How often [`RUNNING`] is touched. A crash is dated at most this much too early.
-const HEARTBEAT: Millis = Millis(30_000);
+/// How often [`RUNNING`] is touched in the data directory, where each touch costs some 20 KB of writes, and in the run directory.
+/// A loss of power and a crash are dated at most this much too early.
+const HEARTBEATS: [Millis; 2] = [Millis(900_000), Millis(30_000)];
 /// How often forecasts are renewed without a new failure.
 const RENEW: Duration = Duration::from_secs(600);
 
@@ -55,15 +56,16 @@ pub(super) struct Failures {
     detector: Detector,
     /// The time in each site's last gossip, and its condition.
     heard: BTreeMap<SiteId, (Time, Condition)>,
-    running: PathBuf,
+    /// The two heartbeat files, each with the time of its last touch.
+    running: [(PathBuf, Time); 2],
     watched: Time,
-    touched: Time,
 }
 
 impl Failures {
     /// Reads the failure log, and adds a crash or reboot of this site if it did not shut down cleanly.
-    pub fn start(data_dir: &Path, me: SiteId, stale: Millis) -> Self {
-        let (path, running, now) = (data_dir.join(FAILURES), data_dir.join(RUNNING), now());
+    pub fn start(data_dir: &Path, run_dir: &Path, me: SiteId, stale: Millis) -> Self {
+        let (path, now) = (data_dir.join(FAILURES), now());
+        let running = [data_dir, run_dir].map(|directory| (directory.join(RUNNING), now));
         let saved: Option<Saved> = json::read(&path).unwrap_or_else(|error| {
             warn!(%error, "cannot read {}: the failure log starts empty", path.display());
             None
@@ -72,16 +74,18 @@ impl Failures {
         for failure in saved.into_iter().flat_map(|saved| saved.failures) {
             log.record(failure);
         }
-        let alive = last_alive(&running).map(|alive| alive.min(now));
+        // The first file alone says whether the site has shut down cleanly: an earlier release removes only that.
+        let alive = last_alive(&running[0].0)
+            .map(|alive| last_alive(&running[1].0).map_or(alive, |its| its.max(alive)).min(now));
         if let Some(start) = alive {
             let kind = if data_dir.join(RESTARTED).exists() { Kind::Reboot } else { Kind::Crash };
             log.record(Failure { site: me, kind, start, end: Some(now) });
         }
-        touch(&running);
+        running.iter().for_each(|(file, _)| touch(file));
         let (log, (publish, forecasts)) = (watch::Sender::new(log), watch::channel(Arc::default()));
         tokio::spawn(forecast(log.subscribe(), path, publish));
         let detector = Detector::new(me, stale, alive.unwrap_or(now), now);
-        Self { log, forecasts, detector, heard: BTreeMap::new(), running, watched: now, touched: now }
+        Self { log, forecasts, detector, heard: BTreeMap::new(), running, watched: now }
     }
 
     pub fn forecasts(&self) -> Arc<Forecasts> {
@@ -107,7 +111,7 @@ impl Failures {
 
     /// Records a clean shutdown, by removing the heartbeat file.
     pub fn stop(&self) {
-        drop(fs::remove_file(&self.running));
+        drop(fs::remove_file(&self.running[0].0));
     }
 
     /// Passes gossip to the failure detector, and new forecasts to the site state machine.
@@ -140,9 +144,11 @@ impl Failures {
             }
             self.detector.tick(log, now) | has_changed
         });
-        if now.since(self.touched) >= HEARTBEAT {
-            self.touched = now;
-            touch(&self.running);
+        for ((file, touched), every) in self.running.iter_mut().zip(HEARTBEATS) {
+            if now.since(*touched) >= every {
+                *touched = now;
+                touch(file);
+            }
         }
     }
 }

@@ -174,7 +174,7 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
     });
     let (server, states) = (godwit_chunks::Server::start(&context.net), States::default());
     let subscriptions = Subscriptions::start(&context.net, &states);
-    let failures = Failures::start(&context.config.data_dir, me, site_config.stale);
+    let failures = Failures::start(&context.config.data_dir, &context.config.run_dir, me, site_config.stale);
     let site = site_machine(&context, site_config, node.as_ref(), *measured.borrow())
         .with_returns(context.config.return_after_drain)
         .with_machine(traits, context.config.one_way_moves);

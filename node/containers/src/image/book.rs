@@ -150,7 +150,8 @@ impl ImageBook {
         let write = move || {
             let file = book.0.file.lock();
             let images = book.images().clone();
-            file.as_ref().map_or(Ok(()), |file| write_json_synced(file, &images))
+            let is_saved = |file: &Path| read_json(file).ok().flatten().as_ref() == Some(&images);
+            file.as_ref().filter(|file| !is_saved(file)).map_or(Ok(()), |file| write_json_synced(file, &images))
         };
         if let Err(cause) = on_thread(write).await {
             warn!(%cause, "cannot save which images godwit has brought");
