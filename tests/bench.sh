@@ -6,7 +6,7 @@
 #                  [--markdown FILE] [--report]
 #   tests/bench.sh drive [--only PART]... [--handovers N] [--round-trip MS] [--gaps FILE] [--json FILE]
 #   tests/bench.sh dashboard [--only page|idle] [--runs N] [--quick] [--serve]
-#   tests/bench.sh failover [--runs N]
+#   tests/bench.sh failover [--runs N] | writes [--minutes N]
 #   tests/bench.sh group [--runs N] | userfaultfd [--runs N] | fleet | baseline [--runs N] [--only ROW]...
 #   tests/bench.sh scale [--only PART]... [--sites N,N] [--idle-sites N] [--blocks N] [--containers N,N] [--city-sites N]
 #                  [--baseline PROGRAM]

@@ -11,6 +11,7 @@ pub mod baseline;
 pub mod chance;
 pub mod chaos;
 pub mod events;
+pub mod flash;
 pub mod fleet;
 pub mod genesis;
 pub mod inspect;

@@ -18,6 +18,7 @@ mod report;
 mod scale;
 mod sleep;
 mod userfaultfd;
+mod writes;
 
 use std::fmt::Write;
 use std::path::PathBuf;
@@ -65,6 +66,8 @@ enum Separate {
     Dashboard(dashboard::DashboardArgs),
     /// Measure a protected container's checkpoints, and its takeover after a loss of power
     Failover(failover::FailoverArgs),
+    /// Measure what sites write to their disks with one idle protected container
+    Writes(writes::WritesArgs),
     /// Count the failed requests in a rollout and a drain of three replicas, and time the loss of a site
     Fleet,
     /// Time the waking of sleepers, and measure the memory that they take
@@ -97,6 +100,7 @@ fn main() -> Result<()> {
         Some(Separate::Drive(args)) => return drive::run(args),
         Some(Separate::Dashboard(args)) => return dashboard::run(args),
         Some(Separate::Failover(args)) => return failover::run(args),
+        Some(Separate::Writes(args)) => return writes::run(args),
         Some(Separate::Fleet) => return fleet::run(),
         Some(Separate::Sleep(args)) => return sleep::run(args),
         Some(Separate::Group(args)) => return group::run(args),

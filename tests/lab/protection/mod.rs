@@ -1,6 +1,7 @@
 //! A container that `ps` calls protected comes back, from the newest state that any site holds.
 
 mod first_copies;
+mod idle;
 mod leases;
 mod reboots;
 mod recovery;
