@@ -32,6 +32,7 @@ mod sample;
 mod scenarios;
 mod stored;
 mod types;
+mod vehicle;
 
 use std::collections::BTreeSet;
 use std::fs::{self, Permissions};

@@ -160,3 +160,37 @@ fn a_client_that_is_too_old_is_told_the_rules() {
     let refused = Vehicle::new(&mesh).take(&Instead::Rules(NEWEST_RULES + 1).to_bytes().unwrap()).unwrap_err();
     assert_eq!(refused.unsupported_rules(), Some(NEWEST_RULES + 1));
 }
+
+#[tokio::test]
+async fn a_gateway_notes_the_rules_that_a_client_states_or_that_a_released_one_has() {
+    use godwit_protocol::handoff::direct::DirectMessage;
+    use godwit_protocol::record::client::{ClientChange, ClientRecord};
+    use godwit_protocol::site::Input;
+    use godwit_protocol::{Address, SiteId};
+
+    use crate::gateway::{Gateway, Refusal, Site};
+    use crate::transport::{SERVER_NAME, client_config};
+
+    struct Alone;
+    impl Site for Alone {
+        fn send_packet(&self, _: SiteId, _: bytes::Bytes) {}
+        fn send_message(&self, _: SiteId, _: DirectMessage) {}
+        fn input(&self, _: Input) {}
+        fn refused(&self, _: Refusal) {}
+    }
+
+    let (mut mesh, loopback) = (Mesh::founded_at(4), ([127, 0, 0, 1], 0).into());
+    let (name, address) = (Text::clipped("bus"), Address([10, 77, 9, 1].into()));
+    let change = ClientChange::Enroll { client: client(), name, address };
+    mesh.say(0, Message::Client(ClientRecord { change, attributes: Default::default() }));
+    let gateway = Gateway::start(site(0), mesh.state.clone(), std::sync::Arc::new(Alone));
+    let (listener, endpoint) = (gateway.listen(&key(0), loopback).unwrap(), quinn::Endpoint::client(loopback).unwrap());
+    let config = client_config(&client_key(0)).unwrap();
+    let connection = endpoint.connect_with(config, listener.address().unwrap(), SERVER_NAME).unwrap().await.unwrap();
+    assert!(gateway.client_rules().is_empty());
+    let stated = Vehicle::new(&mesh).load().0.query(&Query::default());
+    for (query, rules) in [(Query::default(), UNSTATED_RULES), (stated, NEWEST_RULES)] {
+        crate::view::request(&connection, &query).await.unwrap();
+        assert_eq!(gateway.client_rules(), [(client(), rules)].into());
+    }
+}
