@@ -104,6 +104,7 @@ with_docker() {
   redis_moves_there_and_back
   upgrade_leaves_containers_running
   if [[ $1 == debian13 ]]; then
+    stopped_event_loop_is_restarted
     runc_engine_confines_containers
     reboot_does_not_wait_for_containers
   fi

@@ -140,7 +140,13 @@ pub fn is_unbegun(kind: Kind, bytes: &[u8]) -> bool {
 /// Whether another version of this program has written the file, and nothing behind its header: it may be begun anew.
 #[must_use]
 pub fn is_empty_of_another_version(kind: Kind, bytes: &[u8]) -> bool {
-    let Some(found) = bytes.first_chunk::<KIND>().filter(|_| bytes.len() == HEADER) else { return false };
+    bytes.len() == HEADER && is_of_another_version(kind, bytes)
+}
+
+/// Whether a file has the intact header of another version of this program.
+#[must_use]
+pub fn is_of_another_version(kind: Kind, bytes: &[u8]) -> bool {
+    let Some(found) = bytes.first_chunk::<KIND>() else { return false };
     found[..KIND - 1] == kind[..KIND - 1] && *found != kind && Framing::of(*found, bytes).is_ok()
 }
 

@@ -127,7 +127,12 @@ pub trait Store {
     fn serve(&self, from: Height, most: u16) -> Result<List<Committed, MAX_BLOCKS>, StoreError> {
         let (mut blocks, mut size, mut height) = (Vec::new(), 0, from.max(Height(1)));
         while blocks.len() < usize::from(most).min(MAX_BLOCKS) {
-            let Some(block) = self.block(height)? else { break };
+            let block = match self.block(height) {
+                Ok(Some(block)) => block,
+                Err(error) if blocks.is_empty() => return Err(error),
+                // The blocks before an unreadable one are served.
+                Ok(None) | Err(_) => break,
+            };
             size += encode(&block).map_or(usize::MAX, |bytes| bytes.len());
             if size > MAX_SERVED && !blocks.is_empty() {
                 break;
@@ -505,7 +510,7 @@ fn open(path: &Path) -> Result<DB, StoreError> {
     let columns = names.into_iter().map(|name| ColumnFamilyDescriptor::new(name, options.clone()));
     DB::open_cf_descriptors(&options, path, columns).map_err(|source| {
         let path = path.to_owned();
-        if source.to_string().contains("lock") {
+        if ["While lock file", "lock hold by"].iter().any(|words| source.as_ref().contains(words)) {
             StoreError::Locked { path, source }
         } else {
             StoreError::Database { what: "open", path, source }

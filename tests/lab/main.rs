@@ -18,6 +18,7 @@ mod clocks;
 mod compose;
 mod compose_keys;
 mod compose_networks;
+mod damage;
 mod dashboard;
 mod defaults;
 mod disk;

@@ -202,6 +202,8 @@ fn the_systemd_unit_has_no_key_that_may_keep_containers_from_leaving() -> Result
         "ExecStart",
         "Restart",
         "RestartSec",
+        "NotifyAccess",
+        "WatchdogSignal",
         "KillMode",
         "TimeoutStartSec",
         "TimeoutStopSec",

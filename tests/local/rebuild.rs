@@ -1,5 +1,5 @@
-//! A validator with a damaged ledger or write-ahead log refuses to start, names the damage, and is rebuilt from its
-//! peers. It votes again once it cannot equivocate.
+//! A validator without its write-ahead log rebuilds its ledger from its peers, as `godwit rebuild` has it do. It votes again once it
+//! cannot equivocate.
 
 use std::fs;
 use std::path::Path;
@@ -7,25 +7,22 @@ use std::path::Path;
 use anyhow::{Context, Result, ensure};
 use godwit_tests::genesis::{Change, Settings};
 use godwit_tests::wait::{LONG, until};
-use godwit_tests::{Mesh, Node, artifacts};
+use godwit_tests::{Mesh, Node, artifacts, damage};
 
-/// What happens to a data directory.
-type Damage = fn(&Path) -> Result<()>;
-
-fn mesh(dir: &Path) -> Result<Mesh> {
+pub fn mesh(dir: &Path) -> Result<Mesh> {
     let nodes = (1..=4).map(|n| Node::here(&format!("n{n}"), &dir.join(n.to_string()))).collect::<Result<_>>()?;
     Mesh::found(nodes, &Settings::usual())
 }
 
 /// What `godwit rebuild` says, and whether it did it.
-fn rebuild(node: &Node, arguments: &[&str]) -> Result<(bool, String)> {
+pub fn rebuild(node: &Node, arguments: &[&str]) -> Result<(bool, String)> {
     let output = artifacts::output(node.godwit()?.args(["--config", &node.config(), "rebuild"]).args(arguments))?;
     let said = [output.stdout, output.stderr].concat();
     Ok((output.status.success(), String::from_utf8_lossy(&said).into_owned()))
 }
 
 /// Starts a site that must not start; what it says.
-fn refused(node: &Node) -> Result<String> {
+pub fn refused(node: &Node) -> Result<String> {
     let said = until("the site to give up", LONG, || {
         if let Err(error) = node.is_alive() {
             return Ok(format!("{error:#}"));
@@ -36,7 +33,7 @@ fn refused(node: &Node) -> Result<String> {
     Ok(said)
 }
 
-fn votes_again(mesh: &Mesh, dir: &Path, node: &Node) -> Result<()> {
+pub fn votes_again(mesh: &Mesh, dir: &Path, node: &Node) -> Result<()> {
     let status = mesh.until("the site has fetched the ledger", LONG, |mesh| mesh.agree(&mesh.nodes))?;
     ensure!(node.abstains()?, "it votes at once: {status:?}");
     // Blocks that are built within the clocks' bound after the loss do not count.
@@ -61,26 +58,21 @@ fn a_validator_without_its_log_or_with_a_damaged_ledger_is_rebuilt_from_the_othe
     let (done, said) = rebuild(node, &["--yes"])?;
     ensure!(!done && said.contains("in use") && said.contains("stop the site"), "while it runs: {said}");
 
-    let damages: [(&str, Damage); 2] = [
-        ("the write-ahead log", |data| fs::remove_file(data.join("wal")).context("remove the log")),
-        ("the ledger", |data| fs::write(data.join("ledger/CURRENT"), "garbage").context("damage the ledger")),
-    ];
-    for (what, damage) in damages {
-        node.kill()?;
-        damage(Path::new(&node.data()))?;
-        node.start()?;
-        let said = refused(node)?;
-        ensure!(said.contains("godwit rebuild"), "{what}: {said}");
+    mesh.until("the site knows the other archives", LONG, |_| damage::is_replaceable(node))?;
+    node.kill()?;
+    fs::remove_file(Path::new(&node.data()).join("wal")).context("remove the log")?;
+    node.start()?;
+    votes_again(&mesh, &dir, node)?;
 
-        let (done, said) = rebuild(node, &[])?;
-        ensure!(!done && said.contains("--yes"), "nobody confirmed it: {said}");
-        let (done, said) = rebuild(node, &["--yes", "--json"])?;
-        ensure!(done, "{what}: {said}");
-        let told: serde_json::Value = serde_json::from_str(&said).with_context(|| said.clone())?;
-        let aside = told["aside"].as_str().context("no folder")?;
-        ensure!(Path::new(aside).join("ledger").is_dir(), "the damaged ledger is kept: {said}");
-        node.start()?;
-        votes_again(&mesh, &dir, node)?;
-    }
-    Ok(())
+    node.kill()?;
+    damage::overwrite(node, "ledger/CURRENT")?;
+    let (done, said) = rebuild(node, &[])?;
+    ensure!(!done && said.contains("--yes"), "nobody confirmed it: {said}");
+    let (done, said) = rebuild(node, &["--yes", "--json"])?;
+    ensure!(done, "{said}");
+    let told: serde_json::Value = serde_json::from_str(&said).with_context(|| said.clone())?;
+    let aside = told["aside"].as_str().context("no folder")?;
+    ensure!(Path::new(aside).join("ledger").is_dir(), "the damaged ledger is kept: {said}");
+    node.start()?;
+    votes_again(&mesh, &dir, node)
 }

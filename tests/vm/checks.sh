@@ -197,6 +197,21 @@ upgrade_leaves_containers_running() {
   redis_is_intact
 }
 
+stopped_event_loop_is_restarted() {
+  say "stopping the event loop of g1"
+  local before drop_in=/run/systemd/system/godwit.service.d
+  eventually "the daemon has set its watchdog" on 1 "systemctl show --value -p WatchdogUSec godwit | grep -x ${DEADLINE_SCALE}min"
+  # The test does not wait that long.
+  on 1 "mkdir -p $drop_in; printf '[Service]\nWatchdogSec=60\n' >$drop_in/watchdog.conf; systemctl daemon-reload; systemctl restart godwit"
+  eventually "the site is back" hears_other 1
+  before=$(on 1 'systemctl show --value -p MainPID godwit')
+  on 1 "kill -STOP $before"
+  eventually "systemd has killed the daemon" on 1 "! kill -0 $before && journalctl -u godwit --no-pager | grep -a 'Watchdog timeout'"
+  on 1 "rm -r $drop_in; systemctl daemon-reload"
+  eventually "the site is back" hears_other 1
+  redis_is_intact
+}
+
 runc_engine_confines_containers() {
   say "switching g2 to the runc engine"
   on 2 'dpkg --install debs/conmon/*.deb

@@ -2,7 +2,7 @@
 
 use godwit_protocol::planted::{self, Bug};
 use godwit_protocol::version::SEAT_RULES;
-use godwit_protocol::{Millis, SiteId};
+use godwit_protocol::{Millis, SiteId, Time};
 
 use super::Replica;
 
@@ -18,6 +18,19 @@ impl Replica {
     #[must_use]
     pub const fn has_forgotten(&self) -> bool {
         self.forgot.is_some()
+    }
+
+    /// The time of the loss, while the site [has forgotten](Self::has_forgotten).
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn lost_at(&self) -> Option<Time> {
+        self.forgot
+    }
+
+    /// Replaces the time of the loss. The new one must not be before the loss, by the validators' clocks.
+    #[doc(hidden)]
+    pub fn date_loss(&mut self, at: Time) {
+        self.forgot = self.forgot.and(Some(at));
     }
 
     /// Whether the local ledger has every block that this site may have acted on before it lost its ledger. A block built after the

@@ -89,7 +89,11 @@ impl StoreError {
     pub fn is_loss(&self) -> bool {
         match self {
             Self::Damaged { .. } => true,
-            Self::Database { source, .. } => source.kind() == rocksdb::ErrorKind::Corruption,
+            // RocksDB reports a missing manifest as an error of the system.
+            Self::Database { source, .. } => {
+                source.kind() == rocksdb::ErrorKind::Corruption
+                    || ["No such file", "MANIFEST-"].iter().all(|words| source.as_ref().contains(words))
+            }
             Self::Locked { .. }
             | Self::OtherMesh { .. }
             | Self::OtherVersion { .. }

@@ -185,6 +185,24 @@ fn a_block_that_was_changed_on_disk_is_found_when_the_store_is_opened() {
 }
 
 #[test]
+fn a_damaged_table_and_a_missing_manifest_are_losses_whatever_the_path() {
+    for damaged in ["sst", "CURRENT"] {
+        let dir = tempfile::Builder::new().prefix("block").tempdir().expect("a folder");
+        let mut mesh = Mesh::new();
+        let (mut store, _) = Disk::open(dir.path(), &mesh.genesis).expect("founds");
+        fill(&mut store, &mut mesh, 1);
+        store.db.flush_cf(store.column(META)).expect("flushes");
+        drop(store);
+        let files = std::fs::read_dir(dir.path()).expect("lists").flatten().map(|file| file.path());
+        for file in files.filter(|file| file.to_string_lossy().ends_with(damaged)) {
+            std::fs::write(file, "MANIFEST-000099\n").expect("writes");
+        }
+        let refused = Disk::open(dir.path(), &mesh.genesis).expect_err("damaged");
+        assert!(refused.is_loss(), "{refused:?}");
+    }
+}
+
+#[test]
 fn what_another_version_wrote_is_no_loss_that_a_rebuild_would_mend() {
     let dir = tempfile::tempdir().expect("a folder");
     let mut mesh = Mesh::new();

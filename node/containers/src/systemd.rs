@@ -1,5 +1,7 @@
 //! Integration with systemd: detects a service and a shutdown, reboots the machine, and installs the drop-in for the runc engine.
 
+pub mod watchdog;
+
 use std::path::Path;
 use std::time::Duration;
 use std::{fs, io};

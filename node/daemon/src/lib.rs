@@ -97,15 +97,21 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     // A re-execution through `/proc/self/exe` changes the process name, so set it.
     helpers::take_name(c"godwit");
     reap_inherited();
+    godwit_deadline::set_scale(config.deadline_scale);
     if let Some(hold) = machine::hold(&config.data_dir, &Board::here()) {
         return if offline::wait(&config, hold).await? { reexec() } else { Ok(()) };
     }
-    let (mut host, mut sources, api) = start::start(config).await?;
+    let data = config.data_dir.clone();
+    let (mut host, mut sources, api) = match start::start(config).await {
+        Err(error) if is_loss(&error) => return rebuild(&data, error),
+        started => started?,
+    };
     let exit = match host.run(&mut sources).await {
         Err(error) if host.context.disk.can_recover_from(&error) => {
             warn!("the disk was full during a write, so this site restarts: {error:#}");
             return reexec();
         }
+        Err(error) if is_loss(&error) => return rebuild(&data, error),
         exit => exit?,
     };
     let (context, platform) = (Arc::clone(&host.context), host.core.site.platform().clone());
@@ -127,11 +133,20 @@ pub fn is_loss(error: &anyhow::Error) -> bool {
     })
 }
 
+/// Sets a lost ledger aside and starts again, if the other sites can replace it.
+fn rebuild(data: &std::path::Path, loss: anyhow::Error) -> anyhow::Result<()> {
+    match godwit_config::storage::damage::rebuild_ledger(data, &format!("{loss:#}")) {
+        Ok(()) => reexec(),
+        Err(refusal) => Err(loss.context(refusal)),
+    }
+}
+
 /// Re-executes this program, keeping only its process id and its children. This discards in-memory state that is stale
 /// after a key rotation, a state sync, a clock that was set back, or a network partition.
 fn reexec() -> anyhow::Result<()> {
     use std::os::unix::process::CommandExt;
-    let failed = std::process::Command::new("/proc/self/exe").args(std::env::args_os().skip(1)).exec();
+    let mut command = std::process::Command::new("/proc/self/exe");
+    let failed = command.args(std::env::args_os().skip(1)).envs(systemd::watchdog::variables()).exec();
     Err(failed).context("re-execute godwit; start this site again by hand")
 }
 

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use godwit_config::storage::genesis;
 use godwit_config::{Config, LedgerLimit};
+use godwit_containers::systemd::watchdog::{self, Watchdog};
 use godwit_ledger::recover::Accepted;
 use godwit_ledger::replica::{Input, LedgerMessage, Unfollowed};
 use godwit_net::{Endpoint, NetConfig, NetEvent};
@@ -70,6 +71,8 @@ pub async fn follow_accepting(
 ) -> anyhow::Result<Followed> {
     let mut interrupted = signal(SignalKind::interrupt()).context("listen for SIGINT")?;
     let mut terminated = signal(SignalKind::terminate()).context("listen for SIGTERM")?;
+    godwit_deadline::set_scale(config.deadline_scale);
+    watchdog::allow_transition();
     let founding = genesis::load(&config.genesis)?;
     // A follower exists to be audited, so "auto" keeps all blocks, whatever their size.
     config.retain.take_if(|_| config.validators_retain_all);
@@ -100,9 +103,10 @@ pub async fn follow_accepting(
     let mut announcing = tokio::time::interval(config.net.gossip);
     let mut sequence = first_sequence(&config.data_dir, now());
     let (mut announced, mut last) = (None, follower.progress());
-    let mut unfollowed = None;
+    let (mut unfollowed, mut watchdog) = (None, Watchdog::arm());
     told(&last);
     while until.is_none_or(|until| last.height < until) {
+        watchdog.feed();
         let input = tokio::select! {
             _ = interrupted.recv() => break,
             _ = terminated.recv() => break,

@@ -30,7 +30,7 @@ const STOP_AGAIN: Duration = Duration::from_secs(10);
 
 /// Waits until `godwit disk-moved` ends the hold. False if a signal came first.
 pub(super) async fn wait(config: &Config, hold: Hold) -> anyhow::Result<bool> {
-    godwit_deadline::set_scale(config.deadline_scale);
+    godwit_containers::systemd::watchdog::disarm();
     let mut interrupted = signal(SignalKind::interrupt()).context("listen for SIGINT")?;
     let mut terminated = signal(SignalKind::terminate()).context("listen for SIGTERM")?;
     error!("{}; {}", hold.problem(), hold.remedy());

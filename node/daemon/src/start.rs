@@ -14,13 +14,11 @@ use godwit_api::serve::Tcp;
 use godwit_api::tls::Identity;
 use godwit_api::users::Users;
 use godwit_config::Config;
-use godwit_config::storage::genesis;
 use godwit_config::storage::journal::Journal;
-use godwit_config::storage::layout::{
-    API_IDENTITY, ENGINE, HANDOFFS, IMAGES, JOURNAL, ORIGINS, PROJECTS, UPLOADS, USERS,
-};
+use godwit_config::storage::layout::{API_IDENTITY, ENGINE, HANDOFFS, IMAGES, ORIGINS, PROJECTS, UPLOADS};
 use godwit_config::storage::machine::{self, Board};
 use godwit_config::storage::operator::Credentials;
+use godwit_config::storage::{damage, genesis, lost_journal};
 use godwit_containers::admission::Gate;
 use godwit_containers::config::Config as RuntimeConfig;
 use godwit_containers::lazy::LazyRuntime;
@@ -92,7 +90,7 @@ const USUAL_INTERVAL: Millis = Millis(5_000);
 
 /// Builds and recovers a site. Also returns the task that serves the API.
 pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, JoinHandle<()>)> {
-    godwit_deadline::set_scale(config.deadline_scale);
+    godwit_containers::systemd::watchdog::allow_transition();
     let founding = genesis::load(&config.genesis)?;
     prepare_directories(&config)?;
     let reserve = open_reserve(&config);
@@ -179,7 +177,7 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
         .with_returns(context.config.return_after_drain)
         .with_machine(traits, context.config.one_way_moves);
     super::identity::keep_address_book(&context);
-    let history = admit_members(&context, &mut ledger)?;
+    let history = admit_members(&context, &mut ledger);
     let (access, vehicles) =
         Access::start(&context.net, ledger.committed().clone(), &tunnel, context.metrics.clone(), states.clone());
     access.gateway.serve_whole_state(context.config.access_whole_state);
@@ -319,6 +317,7 @@ fn prepare_directories(config: &Config) -> anyhow::Result<()> {
     for (dir, own) in [(&config.data_dir, &[ENGINE, IMAGES, HANDOFFS][..]), (&config.run_dir, &[HANDOFFS][..])] {
         make_private(dir, own).with_context(|| format!("create {} with owner-only permissions", dir.display()))?;
     }
+    damage::check_side_files(&config.data_dir);
     if let Err(error) = machine::record(&config.data_dir, &Board::here()) {
         warn!(%error, "cannot record the board's serial number: a copy of this disk would start on another machine");
     }
@@ -338,7 +337,7 @@ fn open_files(config: &Config, founding: &VersionedGenesis) -> anyhow::Result<Fi
     let (ledger, key) = Ledger::open(config, founding)?;
     let me = SiteId::from(key.verifying_key());
     let operator = Credentials::load(&config.key, &founding.mesh(), me)?;
-    let (journal, journaled) = Journal::<JournalEntry>::open(config.data_dir.join(JOURNAL))?;
+    let (journal, journaled) = lost_journal::open(&config.data_dir)?;
     if ledger.state().member(&me).is_none() {
         warn!(site = %me, "this site is not a member of mesh {}: waiting to be admitted", founding.body.name);
     }
@@ -412,13 +411,13 @@ fn site_machine(
 }
 
 /// Replays the ledger into the history, and lets its members and clients connect.
-fn admit_members(context: &SiteContext, ledger: &mut Ledger) -> anyhow::Result<History> {
+fn admit_members(context: &SiteContext, ledger: &mut Ledger) -> History {
     let mut history = History::default();
-    ledger.tell_past(&mut history)?;
+    ledger.tell_past(&mut history);
     ledger.keep_needed(&context.net);
     ledger.admit(&context.net, &mut history);
     ledger.admit_clients(&context.net);
-    Ok(history)
+    history
 }
 
 fn recover_routes(context: &SiteContext, packets: Packets, history: &History) -> Routes {
@@ -507,7 +506,7 @@ async fn listen(config: &Config) -> anyhow::Result<(godwit_api::Listeners, Users
         anyhow::Ok(Tcp { address, public: public.into(), token_file: settings.token_file.as_deref(), tls })
     });
     let listeners = godwit_api::Listeners::bind_with(&settings.socket, tcp.transpose()?).await?;
-    let users = Users::open(&config.data_dir.join(USERS), settings.registration).context("open the store of users")?;
+    let users = damage::open_users(&config.data_dir, settings.registration).context("open the store of users")?;
     Ok((listeners.with_users(users.clone()).with_project_files(config.data_dir.join(PROJECTS)), users))
 }
 

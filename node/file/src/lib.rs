@@ -5,12 +5,16 @@
 //! The temporary file of `NAME` is `.NAME.new`. An error removes it. A crash leaves it until the next write of `NAME`, so code
 //! that lists a directory must skip names that it does not know.
 
+mod watermark;
+
 use std::ffi::OsString;
 use std::fs::{self, File};
 use std::hash::{BuildHasher, RandomState};
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
+
+pub use watermark::Watermark;
 
 /// The durability and the permissions of a write.
 #[derive(Clone, Copy, Debug)]
@@ -51,6 +55,17 @@ pub fn write(path: &Path, content: impl AsRef<[u8]>, options: WriteOptions) -> i
     pending.file().write_all(content.as_ref())?;
     pending.commit()?;
     Ok(())
+}
+
+/// Removes a file if it exists, so that a loss of power does not bring it back.
+///
+/// # Errors
+/// Those of the file system.
+pub fn remove(path: &Path) -> io::Result<()> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => File::open(directory_of(path))?.sync_all(),
+    }
 }
 
 /// The steps of [`write()`], for content that is streamed or that takes effect later. Dropping it keeps the old file.

@@ -62,6 +62,7 @@ const SHUTDOWN_WAIT: Duration = Duration::from_secs(1);
 /// Parses the arguments, runs the command, prints what failed. Exit codes: 0, 1 for a failure, 2 for wrong usage.
 #[must_use]
 pub fn main() -> ExitCode {
+    godwit_containers::systemd::watchdog::take_variables();
     let cli = Cli::parse();
     let json = cli.json;
     if let Some(ended) = helper(&cli.command) {

@@ -81,6 +81,7 @@ impl Site {
             open.stage == Stage::Received && open.award.as_ref().and_then(|award| award.winner(open.attempt)) == me
         };
         let received = self.offers.values().filter(|_| self.alone.defers_arrivals).filter(is_received);
+        let received = received.filter(|open| !self.held.contains_key(&open.id));
         self.alone.deferred = received.map(|open| (open.id, open.body.container)).collect();
     }
 
@@ -96,18 +97,30 @@ impl Site {
     }
 
     pub(super) fn is_deferred(&self, container: &ContainerId) -> bool {
-        self.alone.deferred.values().any(|deferred| self.may_concern(deferred, container))
+        self.alone.deferred.values().chain(self.held.values()).any(|deferred| self.may_concern(deferred, container))
     }
 
     /// Continues or cleans up the deferred handoffs, once the ledger is known to be current and its events have been stepped.
     pub fn confirm_arrivals(&mut self, now: Time, journal: &[JournalEntry]) -> Vec<Effect> {
         let mut effects = vec![];
         for (offer, container) in core::mem::take(&mut self.alone.deferred) {
-            let ours: Vec<JournalEntry> = journal.iter().filter(|entry| entry.offer() == offer).cloned().collect();
-            effects.extend(self.settle(now, &ours));
-            effects.extend(self.resume_handoff(now, offer, &ours));
-            effects.extend(self.stand_by(now, &container));
+            effects.extend(self.take_up(now, offer, container, journal));
         }
+        effects
+    }
+
+    /// Continues or cleans up a handoff that [`Site::recover`] has left out.
+    pub(super) fn take_up(
+        &mut self,
+        now: Time,
+        offer: OfferId,
+        container: ContainerId,
+        journal: &[JournalEntry],
+    ) -> Vec<Effect> {
+        let ours: Vec<JournalEntry> = journal.iter().filter(|entry| entry.offer() == offer).cloned().collect();
+        let mut effects = self.settle(now, &ours);
+        effects.extend(self.resume_handoff(now, offer, &ours));
+        effects.extend(self.stand_by(now, &container));
         effects
     }
 }

@@ -15,6 +15,7 @@ mod early;
 mod files;
 mod footprint;
 mod groups;
+mod held;
 mod knowledge;
 mod links;
 mod machines;
@@ -155,6 +156,8 @@ pub struct Site {
     machines: Machines,
     returns: Returns,
     alone: Alone,
+    /// The offers whose journal entries were lost, with their containers.
+    held: BTreeMap<OfferId, ContainerId>,
     /// Whether [`Site::recover`] has loaded the ledger's state.
     awake: bool,
 }
@@ -342,6 +345,7 @@ impl Site {
             machines: Machines::default(),
             returns: Returns::default(),
             alone: Alone::default(),
+            held: BTreeMap::new(),
             awake: false,
         }
     }

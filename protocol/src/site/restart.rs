@@ -41,7 +41,7 @@ impl Site {
 
     /// Rebuilds this site's side of an offer, if it is open and this site is a party.
     pub(super) fn resume_handoff(&mut self, now: Time, offer: OfferId, promises: &[JournalEntry]) -> Vec<Effect> {
-        let Some(open) = self.offers.get(&offer) else { return vec![] };
+        let Some(open) = self.offers.get(&offer).filter(|_| !self.held.contains_key(&offer)) else { return vec![] };
         let mut ours: Vec<JournalEntry> = promises.iter().filter(|promise| promise.offer() == offer).cloned().collect();
         let closed = matches!(ours.last(), Some(JournalEntry::Closed { .. }));
         if closed {

@@ -4,7 +4,8 @@ use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
-use rocksdb::{DB, Direction, IteratorMode, Options, WriteBatch, WriteOptions};
+use godwit_file::Watermark;
+use rocksdb::{DB, Direction, ErrorKind, IteratorMode, Options, WriteBatch, WriteOptions};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -29,7 +30,26 @@ impl Row for Schema {
     const TABLE: &'static str = "schema";
 }
 
-pub struct Store(DB);
+/// The database, and the sequence number of its last synced write.
+pub struct Store(DB, Watermark);
+
+/// The reason why a store does not open.
+pub enum Unopened {
+    Damaged(String),
+    Failed(ApiProblem),
+}
+
+impl From<rocksdb::Error> for Unopened {
+    fn from(error: rocksdb::Error) -> Self {
+        // RocksDB reports a missing manifest as an error of the system.
+        let lacks_manifest = ["No such file", "MANIFEST-"].iter().all(|words| error.as_ref().contains(words));
+        if error.kind() == ErrorKind::Corruption || lacks_manifest {
+            Self::Damaged(error.into_string())
+        } else {
+            Self::Failed(failed(error))
+        }
+    }
+}
 
 /// Writes that take effect together.
 #[derive(Default)]
@@ -61,8 +81,13 @@ impl Batch {
 }
 
 impl Store {
-    pub fn open(directory: &Path) -> Result<Self, ApiProblem> {
-        DirBuilder::new().recursive(true).mode(0o700).create(directory).map_err(failed)?;
+    /// Opens the database, and checks that it is whole. One that has lost its last writes would bring back revoked credentials.
+    pub fn verified(directory: &Path) -> Result<Self, Unopened> {
+        DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(directory)
+            .map_err(|error| Unopened::Failed(failed(error)))?;
         let mut options = Options::default();
         options.create_if_missing(true);
         options.set_write_buffer_size(WRITE_BUFFER_BYTES);
@@ -70,7 +95,20 @@ impl Store {
         options.set_keep_log_file_num(2);
         options.set_stats_dump_period_sec(0);
         options.set_stats_persist_period_sec(0);
-        let store = Self(DB::open(&options, directory).map_err(failed)?);
+        let (db, synced) = (DB::open(&options, directory)?, Watermark::open(directory));
+        if db.latest_sequence_number() < synced.get() {
+            return Err(Unopened::Damaged("it has lost changes that were on disk".to_owned()));
+        }
+        // Reading a row verifies its checksum.
+        db.iterator(IteratorMode::Start).try_for_each(|row| row.map(drop))?;
+        Ok(Self(db, synced))
+    }
+
+    pub fn open(directory: &Path) -> Result<Self, ApiProblem> {
+        let store = Self::verified(directory).map_err(|unopened| match unopened {
+            Unopened::Damaged(why) => failed(why),
+            Unopened::Failed(problem) => problem,
+        })?;
         match store.get("")? {
             Some(Schema(SCHEMA)) => {}
             Some(Schema(newer)) => {
@@ -114,7 +152,8 @@ impl Store {
     pub fn write(&self, batch: Batch) -> Result<(), ApiProblem> {
         let mut options = WriteOptions::default();
         options.set_sync(true);
-        self.0.write_opt(batch.0, &options).map_err(failed)
+        let reached = self.0.latest_sequence_number() + u64::from(!batch.is_empty());
+        self.0.write_opt(batch.0, &options).map(|()| self.1.raise(reached)).map_err(failed)
     }
 
     /// Makes all earlier writes survive a power cut.

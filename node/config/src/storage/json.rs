@@ -20,3 +20,8 @@ pub fn read<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
 pub fn write(path: &Path, value: &impl Serialize) -> io::Result<()> {
     godwit_file::write(path, serde_json::to_vec(value)?, WriteOptions::DURABLE)
 }
+
+/// Replaces a file, or removes it if there is no value. A file that does not exist cannot be damaged.
+pub fn write_or_remove(path: &Path, value: Option<&impl Serialize>) -> io::Result<()> {
+    value.map_or_else(|| godwit_file::remove(path), |value| write(path, value))
+}

@@ -18,6 +18,15 @@ pub const WAL: &str = "wal";
 /// The handoff journal.
 pub const JOURNAL: &str = "journal";
 
+/// Exists from the loss of the journal until the offers that were open then have ended, and lists them.
+pub(crate) const JOURNAL_LOST: &str = "journal-lost";
+
+/// Exists while the mesh has a validator other than this site.
+pub(crate) const OTHER_VALIDATORS: &str = "other-validators";
+
+/// The version of the newest release that has run here.
+pub(crate) const RELEASE: &str = "release";
+
 /// Exists while the site is being drained, so that a drain survives a restart.
 pub const DRAINED: &str = "drained";
 

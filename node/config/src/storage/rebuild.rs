@@ -18,6 +18,9 @@ use super::layout::{LEDGER, WAL};
 /// The file in the data directory with the time at which this site lost its sent votes, in ms since 1970.
 pub const FORGOT: &str = "forgot";
 
+/// The time in [`FORGOT`] of a loss that the site has noticed before it could trust its clock. No block is later.
+pub const UNDATED: Time = Time(u64::MAX);
+
 /// The directory, in the data directory, for the files that were moved aside: one subdirectory for each rebuild.
 pub const ASIDE: &str = "aside";
 
@@ -65,6 +68,11 @@ pub fn forgot(data: &Path) -> Result<Option<Time>, Error> {
     }
 }
 
+/// Stores the time of the loss.
+pub fn write_forgot(data: &Path, since: Time) -> io::Result<()> {
+    godwit_file::write(&data.join(FORGOT), format!("{}\n", since.0), WriteOptions::DURABLE)
+}
+
 /// Moves ledger and write-ahead log aside, at `now` by this site's clock. Without any, the site only does not vote.
 ///
 /// # Errors
@@ -79,9 +87,8 @@ pub fn rebuild(data: &Path, now: Time) -> Result<Rebuilt, Error> {
     if is_locked(&ledger.join("LOCK")).map_err(failed("check the lock of", &ledger))? {
         return Err(Error::Running(ledger));
     }
-    let since = forgot(data)?.map_or(now, |before| before.max(now));
-    let mark = data.join(FORGOT);
-    godwit_file::write(&mark, format!("{}\n", since.0), WriteOptions::DURABLE).map_err(failed("write", &mark))?;
+    let since = forgot(data)?.filter(|before| *before != UNDATED).map_or(now, |before| before.max(now));
+    write_forgot(data, since).map_err(failed("write", &data.join(FORGOT)))?;
     let present: Vec<&str> = [LEDGER, WAL].into_iter().filter(|name| data.join(name).exists()).collect();
     if present.is_empty() {
         return Ok(Rebuilt { aside: None, since });
@@ -123,7 +130,10 @@ impl UsedMark {
 
     /// Treats a missing ledger as a lost one if the key has had one before.
     pub fn notice_loss(&self, data: &Path, now: Time) -> Result<(), Error> {
-        if data.join(LEDGER).exists() || self.members().is_none() { Ok(()) } else { rebuild(data, now).map(drop) }
+        if data.join(LEDGER).exists() || self.members().is_none() || forgot(data)? == Some(UNDATED) {
+            return Ok(());
+        }
+        rebuild(data, now).map(drop)
     }
 
     /// A key on a read-only mount gets no mark.
@@ -200,6 +210,9 @@ mod tests {
         assert_eq!(UsedMark::of(&key, &mesh).members(), Some(vec![SiteId([3; 32])]));
         assert_eq!([since(whole.path(), mesh), since(empty.path(), MeshId([2; 32]))], [None, None]);
         assert_eq!(since(empty.path(), mesh), Some(Time(7)));
+        write_forgot(empty.path(), UNDATED).unwrap();
+        assert_eq!(since(empty.path(), mesh), Some(UNDATED), "a start cannot vouch for its clock");
+        assert_eq!(rebuild(empty.path(), Time(8)).unwrap().since, Time(8), "the command has checked the clock");
     }
 
     #[test]

@@ -10,7 +10,7 @@ use godwit_access::join::{JoinCall, Token};
 use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::view::{ClientTokenView, Enroll, NewClientToken};
 use godwit_config::storage::layout::CLIENT_TOKENS;
-use godwit_config::storage::{genesis, json};
+use godwit_config::storage::{damage, genesis, json};
 use godwit_options::clock::now;
 use godwit_protocol::bounded::Text;
 use godwit_protocol::{ClientId, Hash, Millis, Time};
@@ -79,12 +79,12 @@ impl Commands {
         &self,
         change: impl FnOnce(&mut Vec<StoredToken>) -> Result<T, ApiProblem> + Send + 'static,
     ) -> Result<T, ApiProblem> {
-        let (file, lock) = (self.context.config.data_dir.join(CLIENT_TOKENS), Arc::clone(&self.tokens));
+        let (data, lock) = (self.context.config.data_dir.clone(), Arc::clone(&self.tokens));
         let work = move || {
             let _alone = lock.lock();
             let before: Vec<StoredToken> =
-                json::read(&file).map_err(|error| ApiProblem::failed(&error))?.unwrap_or_default();
-            let mut all = before.clone();
+                damage::read_json(&data, CLIENT_TOKENS).map_err(|error| ApiProblem::failed(&error))?;
+            let (mut all, file) = (before.clone(), data.join(CLIENT_TOKENS));
             let answer = change(&mut all)?;
             if all == before { Ok(answer) } else { json::write(&file, &all).map(|()| answer).map_err(unsaved) }
         };

@@ -3,9 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use godwit_config::storage::lost_journal;
 use godwit_deadline::scaled;
 use godwit_options::clock::now;
 use godwit_protocol::ContainerId;
+use godwit_protocol::effect::Effect;
 use godwit_protocol::record::quorum_recovery::LastRecovery;
 use tracing::{info, warn};
 
@@ -69,11 +71,28 @@ impl Host {
         }
     }
 
+    /// Keeps the site state machine from acting on the offers whose journal entries were lost.
+    pub(super) fn hold_unjournaled(&mut self) -> Result<(), Fatal> {
+        let state = self.core.ledger.committed();
+        let own = state.offers_of(&self.context.me).map(|(offer, _)| *offer).collect();
+        let lost = lost_journal::offers(&self.context.config.data_dir, own).map_err(Fatal::LostJournal)?;
+        let mut entries = self.core.site.hold_offers(state.open().iter().filter(|open| lost.contains(&open.id)));
+        entries.retain(|entry| !self.core.journaled.contains(entry));
+        self.apply_effects(entries.into_iter().map(Effect::Journal).collect()).map(drop)
+    }
+
     /// Does the work that waits until the loop's queue is empty, and so until all events of the last block are stepped.
     pub(super) fn settle_alone(&mut self) -> Result<(), Fatal> {
         if self.core.site.has_deferred_arrivals() && self.core.ledger.replica().is_current() {
             let effects = self.core.site.confirm_arrivals(now(), &self.core.journaled);
             self.core.queue.push_back(Step::Effects(effects));
+        }
+        let released = self.core.site.release_held(now(), &self.core.journaled);
+        if !released.is_empty() {
+            self.core.queue.push_back(Step::Effects(released));
+        }
+        if !self.core.site.held().eq(self.core.alone.standing.held.iter().copied()) {
+            self.core.alone.edit().held = self.core.site.held().collect();
         }
         self.core.ledger.set_renounced(self.core.site.renounced().collect());
         self.follow_provisional()?;

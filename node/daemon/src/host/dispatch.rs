@@ -175,6 +175,7 @@ impl Host {
         if !self.core.ledger.replica().is_current() {
             self.core.site.defer_arrivals();
         }
+        self.hold_unjournaled()?;
         self.core.tasks.clear(&self.core.journaled.iter().map(JournalEntry::offer).collect());
         let (state, now) = (self.core.ledger.committed(), now());
         let (roles, containers, open) = (state.roles(), state.known(now), state.open());
@@ -208,6 +209,8 @@ impl Host {
             self.core.ledger.admit(&self.context.net, &mut self.core.history);
         }
         self.review_contact();
+        self.core.ledger.note_other_validators();
+        self.core.ledger.date_loss(|| self.context.mesh_clock.is_confirmed());
         self.governance.announce(&mut self.core);
         self.tend_neighbours();
         self.probe_links();

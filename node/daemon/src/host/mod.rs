@@ -26,6 +26,7 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use godwit_config::storage::journal::Journal;
 use godwit_containers::migration::warm::WarmStore;
+use godwit_containers::systemd::watchdog::Watchdog;
 use godwit_ledger::record::VerifiedRecord;
 use godwit_ledger::replica::TimerToken;
 use godwit_ledger::state::State;
@@ -198,8 +199,9 @@ impl Host {
         let mut ticks = tokio::time::interval(TICK);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         info!(site = %self.context.me, "running");
-        let mut stopping = Stopping::default();
+        let (mut stopping, mut watchdog) = (Stopping::default(), Watchdog::arm());
         while !stopping.is_over(self) {
+            watchdog.feed();
             let event = tokio::select! {
                 _ = interrupted.recv() => {
                     stopping.interrupt(self);
@@ -226,6 +228,7 @@ impl Host {
                 break;
             }
         }
+        drop(watchdog);
         let exit = stopping.since.map_or(Exit::Reexecute, Exit::Stop);
         info!("stopping; containers keep running");
         if exit == Exit::Reexecute {

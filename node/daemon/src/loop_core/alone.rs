@@ -63,6 +63,8 @@ pub struct Standing {
     pub obstacles: BTreeMap<FleetId, String>,
     /// The activity of each container that a claim keeps at this site.
     pub claimed: BTreeMap<ContainerId, Activity>,
+    /// The containers in open offers whose journal entries were lost.
+    pub held: Vec<ContainerId>,
     /// The recovery that this site has seen, and does not follow.
     pub unfollowed: Option<Unfollowed>,
     /// The id of the recovery in which this site takes part.

@@ -99,6 +99,9 @@ pub(super) enum Fatal {
     /// A recovery's outcome could not be stored. Without it, this site might start a container that it has passed on.
     #[error("cannot store the outcome of a recovery")]
     Verdict(#[source] std::io::Error),
+    /// The offers whose journal entries were lost could not be stored.
+    #[error("cannot store the offers of a lost journal")]
+    LostJournal(#[source] std::io::Error),
     /// A message of this site exceeds a limit, which is a bug.
     #[error("cannot encode this site's own message")]
     Malformed(#[from] godwit_protocol::Malformed),

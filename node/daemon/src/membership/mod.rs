@@ -34,8 +34,8 @@ use anyhow::Context;
 use book::{Book, Entry};
 use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::view::{ProposalView, ProposedChange};
-use godwit_config::storage::json;
 use godwit_config::storage::layout::{INVITATIONS, PROPOSALS};
+use godwit_config::storage::{damage, json};
 use godwit_ledger::state::State;
 use godwit_net::Protocol;
 use godwit_options::clock::now;
@@ -73,11 +73,11 @@ pub(super) struct Governance {
 impl Governance {
     /// Reads the site's proposals and invitations, and serves them until the site stops.
     pub fn start(context: Arc<SiteContext>, snapshots: Snapshots, validator: Validator) -> anyhow::Result<Arc<Self>> {
-        let [proposals, invitations] = [PROPOSALS, INVITATIONS].map(|name| context.config.data_dir.join(name));
-        let unreadable = |path: &std::path::Path| format!("read {}; remove it to start without it", path.display());
-        let mut book: Book = json::read(&proposals).with_context(|| unreadable(&proposals))?.unwrap_or_default();
+        let data = &context.config.data_dir;
+        let unreadable = |name| format!("read {}", data.join(name).display());
+        let mut book: Book = damage::read_json(data, PROPOSALS).with_context(|| unreadable(PROPOSALS))?;
         book.recover(&context.ledger.borrow());
-        let issued = json::read(&invitations).with_context(|| unreadable(&invitations))?.unwrap_or_default();
+        let issued = damage::read_json(data, INVITATIONS).with_context(|| unreadable(INVITATIONS))?;
         let (book, invitations, proposed) = (Mutex::new(book), Mutex::new(issued), Arc::default());
         let this = Arc::new(Self {
             context,

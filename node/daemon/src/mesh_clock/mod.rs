@@ -57,6 +57,11 @@ impl MeshClock {
         }
     }
 
+    /// Whether a majority of the validators agrees with this site's time.
+    pub fn is_confirmed(&self) -> bool {
+        self.readings.lock().is_confirmed(moment())
+    }
+
     /// The clocks that differ, for `godwit health`.
     pub fn differences(&self) -> Differences {
         self.readings.lock().differences(moment())

@@ -198,6 +198,11 @@ impl Readings {
         Some(Reading { base, error: group.map(|(_, reading)| reading.error).max().unwrap_or(0), at: now.uptime })
     }
 
+    /// Whether a majority of the validators agrees with the time that this site uses.
+    pub fn is_confirmed(&self, now: Moment) -> bool {
+        self.agreed(now).is_some_and(|agreed| !agreed.differs(now.mesh_base(), self.tolerance()))
+    }
+
     /// The base that the mesh's time should have; `None` for the system clock.
     pub fn base(&self, now: Moment) -> Option<i64> {
         let agreed = self.agreed(now).unwrap_or(Reading { base: now.mesh_base(), error: 0, at: now.uptime });

@@ -127,6 +127,7 @@ impl Snapshot {
         problems.extend(common("the engine no longer has", &absent, "to deploy them again, first run: godwit rm"));
         problems.extend(super::standing::no_member(self, &parts.context.config.data_dir));
         problems.extend(self.too_old());
+        problems.extend(self.standing.held.iter().map(|id| held(&self.history.container(id))));
         problems.extend(self.judge_constraints(parts.context.mandate().as_ref()));
         let defaults = crate::constraints::with_defaults(&parts.context, &Default::default());
         problems.extend(defaults.err().map(|bad| Problem { problem: bad.error, remedy: bad.remedy }));
@@ -200,6 +201,7 @@ impl Snapshot {
             .into_iter()
             .chain(pending)
             .chain(parts.context.keepers.failing())
+            .chain(godwit_config::storage::damage::notes(&parts.context.config.data_dir))
             .chain(leftovers)
             .chain(self.judge_ephemeral_sites(is_away))
             .chain(godwit_space::health_note(&parts.context.config.data_dir))
@@ -340,6 +342,16 @@ fn judge(validators: &ValidatorsView, how_to_grow: &str) -> (Option<Problem>, Ve
         notes.push(tell(format!("the ledger stops if any of its {total} validators fails"), how_to_grow));
     }
     (problem, notes)
+}
+
+/// Reports a container in an offer whose journal entries this site has lost.
+fn held(name: &str) -> Problem {
+    Problem {
+        problem: format!("{name} stays as it is, because this site has lost its journal during the container's offer"),
+        remedy: Some(format!(
+            "wait until the offer ends; if it has arrived here: godwit reclaim propose {name} --force"
+        )),
+    }
 }
 
 /// Reports a handoff of this site that is stuck between `Receipt` and `Done`: the other site is away, or the container exited.

@@ -1,5 +1,6 @@
 //! Hosts the replica: its write-ahead log, its store, its timers.
 
+mod damage;
 mod provisional;
 mod recovering;
 
@@ -11,6 +12,7 @@ use std::task;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
+use damage::Integrity;
 use ed25519_dalek::SigningKey;
 use futures::ready;
 use godwit_access::directory::Proof;
@@ -104,6 +106,7 @@ pub struct Ledger {
     replica: Replica,
     wal: Wal,
     store: Disk,
+    integrity: Integrity,
     pub retention: Arc<Retention>,
     /// The path of [`UNVERIFIED`], until that file exists.
     unverified: Option<PathBuf>,
@@ -142,6 +145,7 @@ impl Ledger {
             Wal::found(&wal)?;
         }
         let (store, state) = Disk::open_versioned(&ledger, founding)?;
+        let integrity = Integrity::check(data, state.height())?;
         let key = current_key(&config.key, &state)?;
         let log = Wal::open(&wal, |entry| replica::is_over(entry, state.height()))?;
         if log.torn > 0 {
@@ -167,6 +171,7 @@ impl Ledger {
             replica,
             wal: log.wal,
             store,
+            integrity,
             retention,
             unverified,
             timers,
@@ -211,7 +216,7 @@ impl Ledger {
             }
         }
         self.store.commit(commit)?;
-        self.wal.reset()?;
+        self.end_height()?;
         self.keep_duty();
         Ok(())
     }
@@ -233,13 +238,13 @@ impl Ledger {
 
     fn sync(&mut self) -> Result<(), Error> {
         self.store.sync()?;
-        Ok(self.wal.reset()?)
+        self.end_height()
     }
 
     fn adopt(&mut self, adopted: &Adopted) -> Result<(), Error> {
         self.retention.skip_to(adopted.state.height(), || self.store.adopt(adopted))?;
         self.keep_duty();
-        Ok(self.wal.reset()?)
+        self.end_height()
     }
 
     /// The state that this site acts on: the committed one with its pending changes.
@@ -315,12 +320,12 @@ impl Ledger {
     }
 
     /// Rebuilds the history at startup, from the most recent stored blocks and the current state.
-    pub fn tell_past(&self, history: &mut History) -> Result<(), StoreError> {
+    pub fn tell_past(&self, history: &mut History) {
         let tip = self.state().height().0;
         for height in tip.saturating_sub(PAST_MAX) + 1..=tip {
-            let Some(committed) = self.store.block(Height(height))? else { continue };
+            let Some(committed) = self.integrity.tolerate(self.store.block(Height(height))).flatten() else { continue };
             history.note_records(&committed.block);
-            for event in self.store.events(Height(height))? {
+            for event in self.integrity.tolerate(self.store.events(Height(height))).unwrap_or_default() {
                 history.committed(committed.block.header.time, &event);
             }
         }
@@ -330,7 +335,6 @@ impl Ledger {
         for (id, known) in self.state().containers() {
             history.name_container(*id, known.register.name.as_str());
         }
-        Ok(())
     }
 
     /// Stays connected to these sites of a large mesh, and to the introducers until this site is a member.
@@ -473,13 +477,22 @@ impl Ledger {
             Effect::KeepOffer(offer) => self.store.keep_offer(&offer)?,
             Effect::KeepChunk { index, bytes } => self.store.keep_chunk(index, &bytes)?,
             Effect::DropDownload => self.store.drop_download()?,
-            Effect::ServeBlocks { to, from, most } => post(net, &[to], &self.store.answer(from, most)?)?,
+            Effect::ServeBlocks { to, from, most } => {
+                // The peer then asks another site for the unreadable block.
+                let answer = self.integrity.tolerate(self.store.answer(from, most));
+                post(
+                    net,
+                    &[to],
+                    &answer.unwrap_or_else(|| LedgerMessage::Pruned { base: from.max(Height(1)).next() }),
+                )?;
+            }
             Effect::ServeSnapshot { to, trusted } => {
-                let offer = self.store.offer(trusted)?;
+                let offer = self.integrity.tolerate(self.store.offer(trusted)).flatten();
                 post(net, &[to], &LedgerMessage::Snapshot(offer.map(Box::new)))?;
             }
             Effect::ServeChunk { to, height, index } => {
-                let bytes = List::first(self.store.chunk(height, index)?.unwrap_or_default());
+                let bytes =
+                    List::first(self.integrity.tolerate(self.store.chunk(height, index)).flatten().unwrap_or_default());
                 post(net, &[to], &LedgerMessage::Chunk { height, index, bytes })?;
             }
             Effect::Refused { id, why } => return Ok(why.is_final(now()).then_some(Left::Refused { id, why })),

@@ -72,9 +72,14 @@ pub enum Outcome {
 impl Provisional {
     pub(super) fn open(data: &Path) -> anyhow::Result<Self> {
         let path = data.join(PENDING);
-        let stored = json::read(&path).with_context(|| format!("read the pending changes in {}", path.display()))?;
+        let remedy =
+            "if it is damaged, move it away, and repeat the changes that were made while this site was cut off";
+        let stored =
+            json::read(&path).with_context(|| format!("read the pending changes in {}; {remedy}", path.display()))?;
+        // Earlier releases have left an empty file.
+        let is_unsaved = stored == Some(Stored::default());
         let (stored, renounced) = (stored.unwrap_or_default(), Vec::new());
-        Ok(Self { path, stored, is_unsaved: false, is_projecting: false, renounced, state: None, touched: None })
+        Ok(Self { path, stored, is_unsaved, is_projecting: false, renounced, state: None, touched: None })
     }
 
     pub const fn state(&self) -> Option<&State> {
@@ -95,7 +100,7 @@ impl Provisional {
 
     pub(super) fn save(&mut self) -> io::Result<()> {
         if self.is_unsaved {
-            json::write(&self.path, &self.stored)?;
+            json::write_or_remove(&self.path, Some(&self.stored).filter(|stored| **stored != Stored::default()))?;
         }
         self.is_unsaved = false;
         Ok(())

@@ -34,7 +34,12 @@ pub(super) struct PledgeFile {
 impl PledgeFile {
     pub fn open(data: &Path) -> anyhow::Result<Self> {
         let path = data.join(PLEDGE);
-        let pledge = json::read(&path).with_context(|| format!("read {}", path.display()))?;
+        let remedy = "if it is damaged, finish the recovery without this site, and then move it away";
+        let pledge = json::read(&path).with_context(|| format!("read {}; {remedy}", path.display()))?;
+        if matches!(pledge, Some(None)) {
+            // Earlier releases have left a file without a pledge.
+            drop(std::fs::remove_file(&path));
+        }
         Ok(Self { path, pledge: pledge.flatten() })
     }
 
@@ -43,7 +48,7 @@ impl PledgeFile {
     }
 
     pub fn set(&mut self, pledge: Option<Pledge>) -> io::Result<()> {
-        json::write(&self.path, &pledge)?;
+        json::write_or_remove(&self.path, pledge.as_ref())?;
         self.pledge = pledge;
         Ok(())
     }

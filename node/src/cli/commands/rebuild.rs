@@ -23,9 +23,9 @@ Examples:
   godwit rebuild
   godwit rebuild --yes --json
 
-Use it when the site does not start because its ledger or write-ahead log is damaged or missing, and before the next
-`godwit run` when the whole data directory was lost. The site must be stopped. Nothing is deleted: the damaged files
-move to the directory `aside`.
+A site rebuilds a damaged ledger by itself, unless it is the only validator or the last archive. Use this command when it
+refuses to, and before the next `godwit run` when the data directory is old. The site must be stopped. Nothing is deleted:
+the damaged files move to the directory `aside`.
 
 A validator then abstains until a block built after this moment is committed, because it may have voted on earlier
 blocks and has no record of those votes. If too few other validators are up meanwhile, the ledger halts: bring them
