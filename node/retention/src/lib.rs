@@ -166,7 +166,7 @@ impl Retention {
         let mut others = known.book.others.clone();
         others.retain(|site| members.get(site).map_or(!is_complete, |heard| !matches!(heard, Heard::NoArchive)));
         known.up.clear();
-        let mut archived = None;
+        let mut archived: Option<u64> = None;
         for (site, heard) in members {
             if let Heard::Archive(height) = heard {
                 others.insert(site);
