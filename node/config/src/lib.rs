@@ -9,6 +9,7 @@
 mod access;
 mod admission;
 mod compat;
+mod example_file;
 mod keys;
 mod layers;
 mod parse;
@@ -21,6 +22,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 pub use access::Access;
+pub use example_file::example;
 use godwit_api::view::{ConstraintsView, Registration};
 use godwit_containers::config::{EngineKind, KubernetesSettings};
 use godwit_net::ReachSettings;
@@ -34,7 +36,7 @@ use godwit_protocol::policy::warm::WarmLimits;
 use godwit_protocol::record::offer::MAX_WINDOW;
 use godwit_protocol::site::PlacementConfig;
 use godwit_protocol::{Address, Dbm, Millis, OperatorId, PerMille};
-pub use keys::{KEYS, example};
+pub use keys::KEYS;
 use layers::Layers;
 pub use layers::{BadConfig, Setting, Source};
 use libp2p::Multiaddr;
