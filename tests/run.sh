@@ -10,6 +10,7 @@
 #     slow       the long runs of the simulator, and the other slow tests without a lab
 #     lab        the remaining tests with real sites
 #     faults     every kill at every step of a handoff, and every fault
+#     age        a mesh that ages by 100,000 blocks and ten power cuts
 #     kubernetes the remaining tests of Pods that move between real clusters; needs micromamba
 #     zdtm       CRIU's own suite: with Godwit's CRIU, and through handoffs
 #     quotas     project quotas of XFS and ext4, on Debian's kernel under QEMU
@@ -27,10 +28,11 @@ cd "$(dirname "$0")/.."
 # shellcheck source=tests/progress.sh
 . tests/progress.sh
 
-PARTS=(slow lab faults kubernetes zdtm quotas install package vm-debian13 vm-debian12 vm-sid vm-unlike vm-reboot vm-criu vm-kubernetes package-arm64
+PARTS=(slow lab faults age kubernetes zdtm quotas install package vm-debian13 vm-debian12 vm-sid vm-unlike vm-reboot vm-criu vm-kubernetes package-arm64
   vm-arm64-16k vm-baseline)
 LAB='(binary(/^lab/) or (binary(released) and test(/^lab::/)))'
 FAULTS='(package(godwit-tests) and test(/^(kill|faults)::/))'
+AGE='(package(godwit-tests) and test(/^age::/))'
 KUBERNETES='(package(godwit-tests) and test(/^kubernetes::/))'
 # The released commits, which tests/lab/upgrade.rs runs beside this one.
 EARLIER_RELEASES=(539b261 bf16ee0 78b6a515)
@@ -264,8 +266,9 @@ part() {
       has_compose || step "Compose files were NOT COMPARED with Compose: install micromamba, or set GODWIT_COMPOSE to docker-compose"
       ;;
     slow) build; other_tests slow "not $LAB" ;;
-    lab) build; prepare_lab; prepare_applications; prepare_services; prepare_s3; build_releases; other_tests lab "$LAB and not ($FAULTS or $KUBERNETES)" ;;
+    lab) build; prepare_lab; prepare_applications; prepare_services; prepare_s3; build_releases; other_tests lab "$LAB and not ($FAULTS or $AGE or $KUBERNETES)" ;;
     faults) build; prepare_lab; other_tests faults "$LAB and $FAULTS" ;;
+    age) build; prepare_lab; other_tests age "$LAB and $AGE" ;;
     kubernetes) build; prepare_lab; prepare_kubernetes; other_tests kubernetes "$LAB and $KUBERNETES" ;;
     zdtm) build; once zdtm/handoffs tests/zdtm.sh handoffs; tests/zdtm.sh plain ;;
     quotas) build; tests/vm.sh --quotas ;;
@@ -286,7 +289,7 @@ for argument in "$@"; do
     --full) full=yes ;;
     --resume) resume=yes ;;
     -h | --help)
-      sed -n '2,22s/^# \{0,1\}//p' "$0"
+      sed -n '2,23s/^# \{0,1\}//p' "$0"
       exit 0
       ;;
     *)

@@ -4,6 +4,7 @@
 mod accelerators;
 mod activities;
 mod admission;
+mod age;
 mod alone;
 mod applications;
 mod applying;
