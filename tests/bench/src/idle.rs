@@ -29,9 +29,10 @@ pub fn measure(mesh: &Mesh, quick: bool) -> Result<Idle> {
     let ticks = |rates: &&[f64; 4]| rates[..3].iter().sum::<f64>();
     let busiest = rates.iter().max_by(|a, b| ticks(a).total_cmp(&ticks(b))).context("no sites")?;
     let [own, children, docker] = [0, 1, 2].map(|kind| busiest[kind] / TICKS_PER_S * 100.0);
-    let rss = mesh.nodes.iter().map(rss_mb).collect::<Result<Vec<_>>>()?;
+    let largest = |field| mesh.nodes.iter().try_fold(0.0, |most, node| memory_mb(node, field).map(|mb| mb.max(most)));
     Ok(Idle {
-        rss_mb: rss.into_iter().fold(0.0, f64::max),
+        rss_mb: largest("VmRSS")?,
+        own_mb: Some(largest("RssAnon")?),
         cpu_percent: own,
         children_percent: Some(children),
         docker_percent: Some(docker),
@@ -52,8 +53,8 @@ fn wire_bytes(node: &Node) -> Result<f64> {
     number(node, "sed -n 's/^ *eth0://p' /proc/net/dev | awk '{ printf \"%.0f\", $1 + $9 }'")
 }
 
-fn rss_mb(node: &Node) -> Result<f64> {
-    number(node, "awk '/^VmRSS/ { print $2 / 1024 }' /proc/$pid/status")
+fn memory_mb(node: &Node, field: &str) -> Result<f64> {
+    number(node, &format!("awk '/^{field}/ {{ print $2 / 1024 }}' /proc/$pid/status"))
 }
 
 fn number(node: &Node, script: &str) -> Result<f64> {

@@ -15,6 +15,9 @@ pub struct Session {
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct Idle {
     pub rss_mb: f64,
+    /// The part of that which is no mapped file, and which the kernel cannot reclaim.
+    #[serde(default)]
+    pub own_mb: Option<f64>,
     /// In the daemon itself.
     pub cpu_percent: f64,
     /// In the programs that it has started.
@@ -40,7 +43,8 @@ impl Idle {
             Some((children, docker)) => format!(", of which {children:.2} in its children and {docker:.2} in dockerd"),
             None => " without its children and dockerd".to_owned(),
         };
-        format!("{:.1} MB resident, {:.2} % of a core{others}", self.rss_mb, self.total_percent())
+        let own = self.own_mb.map(|mb| format!(" ({mb:.1} its own)")).unwrap_or_default();
+        format!("{:.1} MB resident{own}, {:.2} % of a core{others}", self.rss_mb, self.total_percent())
     }
 }
 

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use clap::{Args, ValueEnum};
+use godwit_tests::genesis::Settings;
 use godwit_tests::wait::LONG;
 use godwit_tests::{Mesh, Node, artifacts, large};
 
@@ -112,7 +113,9 @@ impl Started {
         // Every release has rules 2.
         let rules: &[&str] = if baseline.is_some() { &["--rules", "2"] } else { &[] };
         let mut mesh = large::found(dir, validators, sites, &guests, &[&["--network", RANGE], rules].concat())?;
-        for node in &mut mesh.nodes {
+        for (number, node) in (1..).zip(&mut mesh.nodes) {
+            // Sites of one network probe their direct routes, and on loopback every site would answer each probe.
+            node.run_with(Settings::default().with("address", format!("198.51.100.{number}")).flags());
             let in_its_place = |program: &Path| {
                 ["sh", "-c", r#"shift; exec "$0" "$@""#, &program.to_string_lossy()].map(str::to_owned)
             };
