@@ -70,6 +70,7 @@ mod placement;
 mod project;
 mod project_runs;
 mod protection;
+mod pruning;
 mod reaching;
 mod reads;
 mod rebooting;

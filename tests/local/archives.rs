@@ -4,23 +4,10 @@ use anyhow::{Context, Result, ensure};
 use godwit_ledger::sync::SNAPSHOT_GAP;
 use godwit_tests::artifacts::{self, run};
 use godwit_tests::genesis::{Change, Settings};
+use godwit_tests::records::commit_blocks;
 use godwit_tests::wait::LONG;
 use godwit_tests::{Mesh, Node};
 use serde_json::{Value, json};
-
-/// Has a sole validator commit blocks, each of which renames an observer.
-fn commit_blocks(validator: &Node, observer: &Change, count: u64) -> Result<()> {
-    let mut member: Value = serde_json::from_str(observer.subject())?;
-    let members: Value = serde_json::from_str(&validator.get("/v1/members")?)?;
-    let first = members["epoch"].as_u64().context("no epoch")?;
-    for epoch in first..first + count {
-        member["name"] = json!(format!("guest-{epoch}"));
-        let proposal = json!({ "epoch": epoch, "change": { "put": member } });
-        let approval = validator.post("/v1/approvals", &proposal.to_string())?;
-        validator.post("/v1/members", &json!({ "proposal": proposal, "approvals": [approval] }).to_string())?;
-    }
-    Ok(())
-}
 
 fn has_archives(mesh: &Mesh, node: &Node, expected: &[&str]) -> Result<()> {
     mesh.until(&format!("{} knows the archives {expected:?}", node.name), LONG, |_| {

@@ -71,6 +71,23 @@ impl Working<'_> {
     }
 }
 
+/// Has a sole validator commit blocks, each of which renames an observer.
+///
+/// # Errors
+/// When the validator refuses one.
+pub fn commit_blocks(validator: &Node, observer: &Change, count: u64) -> Result<()> {
+    let mut member: Value = serde_json::from_str(observer.subject())?;
+    let members: Value = serde_json::from_str(&validator.get("/v1/members")?)?;
+    let first = members["epoch"].as_u64().context("no epoch")?;
+    for epoch in first..first + count {
+        member["name"] = json!(format!("guest-{epoch}"));
+        let proposal = json!({ "epoch": epoch, "change": { "put": member } });
+        let approval = validator.post("/v1/approvals", &proposal.to_string())?;
+        validator.post("/v1/members", &json!({ "proposal": proposal, "approvals": [approval] }).to_string())?;
+    }
+    Ok(())
+}
+
 /// One record, from its approvals to its commit.
 fn say(nodes: &[Node], member: &Value, number: u64) -> Result<String> {
     // Each site in turn is the one that says it.
