@@ -197,8 +197,10 @@ impl Selection {
             Vec::from_iter(pairs).join("; ")
         );
         let [earlier, later] = [before, backups.len() - 1].map(|index| &backups[index].backup);
-        Err(ApiProblem::new(Kind::Conflict, error)
-            .remedy(format!("`--until {earlier}` restores the earlier data, and `--until {later}` the later")))
+        Err(ApiProblem::new(Kind::Conflict, error).remedy(format!(
+            "`--until {earlier}` restores the earlier data, and `--until {later}` the later. \
+             Each applies to all services; for a mixture, restore single ones by their ids"
+        )))
     }
 }
 
@@ -255,7 +257,7 @@ mod tests {
     #[test]
     fn two_lineages_are_refused_with_the_last_backup_of_each() {
         let remedy = select("db//a kv//b web kv//c db//d web", "db kv web").1.unwrap_err().remedy.unwrap();
-        assert_eq!(remedy, "`--until 2` restores the earlier data, and `--until 5` the later");
+        assert!(remedy.starts_with("`--until 2` restores the earlier data, and `--until 5` the later."), "{remedy}");
     }
 
     #[test]

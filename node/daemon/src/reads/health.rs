@@ -16,6 +16,7 @@ use godwit_protocol::{ContainerId, Millis, SiteId};
 use tokio::task::spawn_blocking;
 
 use super::{Parts, Reads};
+use crate::activity::Activity;
 use crate::advice;
 use crate::context::SiteContext;
 use crate::gossip::SETTLED;
@@ -41,6 +42,14 @@ impl Reads {
         let before = self.snapshots.latest().await?;
         let retention = Arc::clone(&self.parts.context.retention);
         let (checked, listed) = (Arc::clone(&self.parts.context.runtime), Arc::clone(&self.parts.context.runtime));
+        // These take a container out of the engine for a moment.
+        let is_exchanged = |id: &ContainerId| {
+            let exchanges = [Activity::Update, Activity::Restore, Activity::Registration];
+            exchanges.into_iter().any(|activity| self.parts.context.claims.has(id, activity))
+        };
+        // A container counts as absent only if this site owned it, outside any handoff, before the engine was asked.
+        let mut at_rest = Vec::from_iter(before.state.containers_of(&before.me).map(|(id, _)| *id));
+        at_rest.retain(|id| before.is_awake && before.is_at_rest(id) && !is_exchanged(id));
         let (checks, found, room) = tokio::join!(
             in_time(async move { checked.checks().await }),
             in_time(async move { listed.list().await }),
@@ -48,10 +57,7 @@ impl Reads {
         );
         let mut states = BTreeMap::new();
         if let Some(Ok(found)) = found {
-            // A container counts as absent only if this site owned it, outside any handoff, before the engine was asked.
-            let at_rest =
-                before.state.containers_of(&before.me).filter(|(id, _)| before.is_awake && before.is_at_rest(id));
-            states.extend(at_rest.map(|(id, _)| (*id, State::Absent)));
+            states.extend(at_rest.into_iter().filter(|id| !is_exchanged(id)).map(|id| (id, State::Absent)));
             states.extend(found.into_iter().map(|found| (found.spec.deploy.container, found.state)));
         }
         let filling = room.and_then(Result::ok).unwrap_or_default();
