@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::UNIX_EPOCH;
 
 use anyhow::{Context, Result, ensure};
-use godwit_tests::artifacts::{self, run};
+use godwit_tests::artifacts::run;
 use godwit_tests::wait::{LONG, until};
 use godwit_tests::{Mesh, Node};
 use serde_json::Value;
