@@ -271,7 +271,7 @@ fn a_tenant_fetches_the_files_that_a_takeover_has_set_aside_and_no_other_tenant_
         is_refused(other.say(&["aside", "rm", "--site", "s1", id]), "no set-aside data")?;
     }
     acme.say(&fetch)?;
-    ensure!(away.site().shell("tar -xzOf /tmp/rescued.tar.gz ./table")?.trim() == "rows");
+    ensure!(away.site().shell("tar -xzOf /tmp/rescued.tar.gz table")?.trim() == "rows");
     acme.say(&["volume", "import", "rescued", "/tmp/rescued.tar.gz"])?;
 
     acme.say(&["rm", "--force", "db"])?;

@@ -62,7 +62,7 @@ fn set_aside_data_is_fetched_and_removed_from_any_site_and_collected_only_after_
         at.say(&[&["aside", "fetch", "--site", "n2", "--force", "-o", archive.as_str()], what].concat())
     };
     fetch(admin, &[EVICTED, "1-volume-data"])?;
-    ensure!(run(admin.command("tar").args(["-xOf", &archive, "./rows"]))?.len() == 1 << 20);
+    ensure!(run(admin.command("tar").args(["-xOf", &archive, "rows"]))?.len() == 1 << 20);
     is_refused(fetch(admin, &[EVICTED, "../../../../ledger"]), "No such file")?;
     is_refused(fetch(admin, &["damaged-3"]), "passwords or keys")?;
     fetch(keeper, &["damaged-3"])?;

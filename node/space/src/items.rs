@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
 use godwit_api::view::{Problem, SetAsideKind};
+use godwit_config::storage::damage::REPORT;
 use godwit_config::storage::json;
 use godwit_config::storage::layout::{ENGINE, LEDGER, REPLACED, WAL};
 use godwit_config::storage::rebuild::ASIDE;
@@ -61,7 +62,7 @@ impl Item {
 
     /// Whether the item may have password hashes, tokens or keys of the site, which no route of the API gives out.
     pub fn may_have_secrets(&self) -> bool {
-        let is_public = |name: &String| [LEDGER, WAL, "DAMAGE"].contains(&name.as_str());
+        let is_public = |name: &String| [LEDGER, WAL, REPORT].contains(&name.as_str());
         self.kind == SetAsideKind::Damaged && !(self.path.is_dir() && self.contents().iter().all(is_public))
     }
 }
