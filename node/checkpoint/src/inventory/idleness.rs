@@ -23,10 +23,10 @@ use crate::dirty::target::status_line;
 /// The CPU time that a process may take to return to its waits, in ticks of 10 ms. Its two parts are rounded apart.
 const TICKS_MAX: u64 = 2;
 
-/// The state that others can change without waking a thread: the packet counters of the network namespace, and the tmpfs mounts.
+/// The state that others can change without waking a thread: the TCP and UDP counters of the network namespace, and the tmpfs mounts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Surroundings {
-    packets: Vec<u8>,
+    packets: Vec<String>,
     /// A hash of the inode numbers, sizes and change times.
     tmpfs: u64,
 }
@@ -42,8 +42,22 @@ impl Surroundings {
                 false
             });
         }
-        Some(Self { packets: fs::read(format!("/proc/{root}/net/dev")).ok()?, tmpfs: hasher.finish() })
+        let read = |file: &str| fs::read_to_string(format!("/proc/{root}/net/{file}"));
+        // A kernel without IPv6 lacks the second file.
+        let counters = read("snmp").ok()? + &read("snmp6").unwrap_or_default();
+        Some(Self { packets: transport_counters(&counters), tmpfs: hasher.finish() })
     }
+}
+
+/// The counters of TCP, and those of the datagrams that were read or sent. An interface also counts the multicast of its link, which
+/// each checkpoint at the site causes.
+fn transport_counters(snmp: &str) -> Vec<String> {
+    let of_line = |line: &str| match Vec::from_iter(line.split_whitespace())[..] {
+        ["Tcp:" | "Udp6InDatagrams" | "Udp6OutDatagrams", ..] => Some(line.to_owned()),
+        ["Udp:", read, _, _, sent, ..] => Some(format!("{read} {sent}")),
+        _ => None,
+    };
+    snmp.lines().filter_map(of_line).collect()
 }
 
 /// The counters of a tree at its dump.
@@ -119,6 +133,14 @@ impl Counters {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn segments_and_datagrams_count_and_the_multicast_of_the_link_does_not() {
+        let snmp = "Ip: 2 64 10\nTcp: 1 200 11\nUdp: 12 13 0 14 0 0 0 15\nIcmp6InMsgs\t16\nUdp6OutDatagrams\t17\n";
+        let counts = |number: &&str| transport_counters(&snmp.replace(*number, "99")) != transport_counters(snmp);
+        let counted = Vec::from_iter(["10", "11", "12", "13", "14", "15", "16", "17"].into_iter().filter(counts));
+        assert_eq!(counted, ["11", "12", "14", "17"]);
+    }
 
     #[test]
     fn only_one_short_run_of_each_thread_is_idle() {
