@@ -373,7 +373,11 @@ fn the_state_after_a_change_of_the_validators_is_not_offered() {
     promote(&mut store, &mut mesh);
     fill_fast(&mut store, &mut mesh, OFFERED_EVERY - 2);
     let demotion = mesh.membership(mesh.state.membership_epoch(), Change::Put(member(4, Role::Member)), &mesh.signers);
-    say(&mut store, &mut mesh, demotion);
+    let record = mesh.sign(0, demotion);
+    let (block, applied, refused) = rules::build(&mesh.state, site(0), Time(mesh.now.0 + 10), [record]);
+    assert_eq!(refused, []);
+    let committed = Committed { certificate: mesh.certify(&block, &mesh.signers), block };
+    store.commit(&Commit::new(committed, applied)).expect("commits");
     assert_eq!((store.height(), store.offer(Height(0)).expect("reads")), (Height(OFFERED_EVERY), None));
 }
 
