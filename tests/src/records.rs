@@ -71,7 +71,7 @@ impl Working<'_> {
     }
 }
 
-/// Has a sole validator commit blocks, each of which renames an observer.
+/// Has a sole validator commit at least `count` blocks, by renaming an observer again and again.
 ///
 /// # Errors
 /// When the validator refuses one.
@@ -79,7 +79,12 @@ pub fn commit_blocks(validator: &Node, observer: &Change, count: u64) -> Result<
     let mut member: Value = serde_json::from_str(observer.subject())?;
     let members: Value = serde_json::from_str(&validator.get("/v1/members")?)?;
     let first = members["epoch"].as_u64().context("no epoch")?;
+    let height = || anyhow::Ok(serde_json::from_str::<crate::view::Status>(&validator.get("/v1/status")?)?.height);
+    let wanted = height()? + count;
     for epoch in first..first + count {
+        if height()? >= wanted {
+            break;
+        }
         member["name"] = json!(format!("guest-{epoch}"));
         let proposal = json!({ "epoch": epoch, "change": { "put": member } });
         let approval = validator.post("/v1/approvals", &proposal.to_string())?;

@@ -183,6 +183,7 @@ fn every_bad_value_is_refused_by_the_name_of_its_key() {
         ("retain", "0"),
         ("retain", "63"),
         ("ledger_limit_mb", "-1"),
+        ("expect_archive", "2"),
         ("retain", "'some'"),
         ("docker", "'tcp://192.0.2.1:2375'"),
         ("engine", "'podman'"),

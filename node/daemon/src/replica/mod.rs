@@ -263,7 +263,7 @@ impl Ledger {
 
     /// Whether this site has all blocks, has verified them, and keeps them.
     pub fn is_archive(&self) -> bool {
-        self.unverified.is_some() && self.retention.is_whole() && !self.replica.has_forgotten()
+        self.unverified.is_some() && self.retention.is_whole() && self.replica.has_its_past()
     }
 
     pub fn step(&mut self, now: Time, input: Input) -> Vec<Effect> {
