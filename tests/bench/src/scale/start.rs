@@ -22,7 +22,8 @@ const POLL: Duration = Duration::from_millis(5);
 pub fn measure(dir: &Path, blocks: u64) -> Result<()> {
     let Founded { nodes, genesis, .. } = founding::found(dir, 4)?;
     let mut forge = Forge::of(&genesis, nodes.iter().map(founding::key).collect::<Result<_>>()?);
-    forge_into(&nodes[0], &mut forge, 0)?;
+    // A site makes its directories at its first start.
+    nodes[..2].iter().try_for_each(|node| start_ms(node, 0).map(drop))?;
     let (bytes, _) = forge_into(&nodes[1], &mut forge, blocks)?;
     let (mut new, mut old) = (Vec::new(), Vec::new());
     for _ in 0..ROUNDS {
