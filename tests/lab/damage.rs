@@ -54,12 +54,15 @@ fn a_source_without_its_journal_keeps_a_yielded_container_frozen_until_the_ledge
     events.until(Moment::Step("yield"), LONG).map_err(|why| mesh.explained(why))?;
     target.kill()?;
     source.kill()?;
+    // Without a quorum the offer stays open.
+    mesh.node(3).kill()?;
     damage::overwrite(source, "journal")?;
     source.start()?;
     mesh.until("the source reports the container", LONG, |_| source.complains("yielded stays as it is"))?;
     let flag = format!("test -n \"$(ls {}/engine/frozen)\"", source.data());
     source.site().shell(&flag).context("the container is not frozen")?;
 
+    mesh.node(3).start()?;
     target.start()?;
     mesh.ended(source, &offer.offer)?;
     mesh.one_copy("yielded")?;

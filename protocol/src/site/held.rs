@@ -1,19 +1,19 @@
 //! Holds the handoffs whose journal entries a site has lost, until the ledger decides them.
 //!
-//! A source may have sent a `Yield`, and a winner may have promised to resume or to abort. So the site does nothing to the container,
-//! and the other party's timeouts end the attempt. After the `Receipt`, only the validators can end a winner's.
+//! A source may have sent a `Yield`, and a winner may have promised to resume or to abort. So the site does nothing to the container.
+//! A source submits an `Abort`, and a winner waits for its source's. After the `Receipt`, only the validators can end a winner's attempt.
 
 use alloc::vec;
 use alloc::vec::Vec;
 
 use super::Site;
 use crate::effect::Effect;
-use crate::handoff::{JournalEntry, Open, Stage};
+use crate::handoff::{JournalEntry, Open};
 use crate::id::{ContainerId, OfferId};
 use crate::units::Time;
 
 impl Site {
-    /// Has the next [`Site::recover`] leave out these offers, of which this site is the source or the winner. Returns the entries to
+    /// Has the next [`Site::recover`] hold these offers, of which this site is the source or the winner. Returns the entries to
     /// journal in place of the lost ones, by which the site cleans up after each.
     #[doc(hidden)]
     pub fn hold_offers<'a>(&mut self, offers: impl Iterator<Item = &'a Open>) -> Vec<JournalEntry> {
@@ -49,10 +49,7 @@ impl Site {
 
     fn depends_on_journal(&self, offer: &OfferId) -> bool {
         let Some(open) = self.offers.get(offer) else { return false };
-        if open.source == self.config.me {
-            // After the `Receipt` a source only serves its pages.
-            return open.stage != Stage::Received;
-        }
-        open.award.as_ref().and_then(|award| award.winner(open.attempt)) == Some(self.config.me)
+        open.source == self.config.me
+            || open.award.as_ref().and_then(|award| award.winner(open.attempt)) == Some(self.config.me)
     }
 }

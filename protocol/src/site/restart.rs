@@ -41,7 +41,15 @@ impl Site {
 
     /// Rebuilds this site's side of an offer, if it is open and this site is a party.
     pub(super) fn resume_handoff(&mut self, now: Time, offer: OfferId, promises: &[JournalEntry]) -> Vec<Effect> {
-        let Some(open) = self.offers.get(&offer).filter(|_| !self.held.contains_key(&offer)) else { return vec![] };
+        let Some(open) = self.offers.get(&offer) else { return vec![] };
+        if self.held.contains_key(&offer) {
+            if open.source != self.config.me {
+                return vec![];
+            }
+            let (source, effects) = self.source_for(now, offer, &open.body).resume_in_doubt(now, open);
+            self.sources.insert(offer, source);
+            return effects;
+        }
         let mut ours: Vec<JournalEntry> = promises.iter().filter(|promise| promise.offer() == offer).cloned().collect();
         let closed = matches!(ours.last(), Some(JournalEntry::Closed { .. }));
         if closed {

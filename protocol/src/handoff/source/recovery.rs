@@ -61,6 +61,19 @@ impl Source {
         (this, effects)
     }
 
+    /// As [`Self::resume`], for a source that has lost its journal and so may have yielded. It asks the ledger to end the offer, and
+    /// leaves the container as it is until then.
+    pub(crate) fn resume_in_doubt(self, now: Time, open: &Open) -> (Self, Vec<Effect>) {
+        let (mut this, serving) = self.resume(now, open, &[]);
+        if open.stage == Stage::Received {
+            return (this, serving);
+        }
+        let reason = Reason::Failed(Text::clipped("the source has lost its journal"));
+        this.withdrawn = Some(reason.clone());
+        let effects = this.abort(now, Standing::Kept, Then::End, reason);
+        (this, effects)
+    }
+
     /// Cleans up after an offer that ended while this site was down with the container frozen. Resumes the container if
     /// this site owns it, and deletes the copy otherwise.
     #[must_use]

@@ -208,28 +208,37 @@ fn a_deferred_arrival_keeps_its_room() {
 }
 
 #[test]
-fn a_party_without_its_journal_does_nothing_until_the_ledger_has_decided() {
+fn a_source_without_its_journal_thaws_only_once_the_ledger_has_ended_the_offer() {
+    let mut bench = asleep();
+    let ready = open(ME, 1, Stage::Ready);
+    let journal = bench.site.hold_offers([&ready].into_iter());
+    assert_eq!(restart(&mut bench, Some(ready), &journal), [Did::End(1)]);
+    assert_eq!(did(&bench.later(600_000).on(Input::Tick)), [Did::End(1)]);
+    assert_eq!((did(&bench.site.release_held(bench.now, &journal)), bench.site.held().count()), (vec![], 1));
     let ended = Event::Ended { offer: OFFER, reason: EndReason::Aborted(Reason::Silent) };
+    assert_eq!(did(&bench.sees(ended)), [Did::Task(Action::Thaw)]);
+    assert_eq!((did(&bench.site.release_held(bench.now, &journal)), bench.site.held().count()), (vec![], 0));
+
+    let (mut bench, received) = (asleep(), open(ME, 1, Stage::Received));
+    let journal = bench.site.hold_offers([&received].into_iter());
+    assert_eq!(restart(&mut bench, Some(received), &journal), [Did::Task(Action::Freeze { target: site(1) })]);
+}
+
+#[test]
+fn a_winner_without_its_journal_does_nothing_until_the_ledger_has_decided() {
     let passed = Event::Passed { offer: OFFER, attempt: 2, winner: site(2), reason: Reason::Silent };
     let returned =
         Event::Returned { offer: OFFER, container: id(7), owner: site(1), epoch: Epoch(3), possible_loss: true };
-    for (open, decision, expected) in [
-        (open(ME, 1, Stage::Ready), Some(ended), Action::Thaw),
-        (open(ME, 1, Stage::Received), None, Action::Freeze { target: site(1) }),
-        (open(1, ME, Stage::Ready), Some(passed), Action::Discard),
-        (open(1, ME, Stage::Received), Some(returned), Action::Discard),
-    ] {
+    for (open, decision) in [(open(1, ME, Stage::Ready), passed), (open(1, ME, Stage::Received), returned)] {
         let mut bench = asleep();
         let journal = bench.site.hold_offers([&open].into_iter());
         let mut early = restart(&mut bench, Some(open.clone()), &journal);
         early.extend(did(&bench.later(600_000).on(Input::Tick)));
-        if let Some(event) = decision {
-            early.extend(did(&bench.site.release_held(bench.now, &journal)));
-            early.extend(did(&bench.sees(event)));
-        }
+        early.extend(did(&bench.site.release_held(bench.now, &journal)));
+        early.extend(did(&bench.sees(decision)));
         assert_eq!((early, [7, 8].map(|n| bench.site.is_busy(&id(n)))), (vec![], [true, false]), "{open:?}");
         let effects = did(&bench.site.release_held(bench.now, &journal));
-        assert_eq!((effects, bench.site.held().count()), (vec![Did::Task(expected)], 0), "{open:?}");
+        assert_eq!((effects, bench.site.held().count()), (vec![Did::Task(Action::Discard)], 0), "{open:?}");
     }
 }
 
