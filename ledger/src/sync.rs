@@ -200,6 +200,11 @@ impl CatchUp {
         self.peers.get(site).is_some_and(|peer| peer.has_reported && peer.reach() <= own)
     }
 
+    /// Whether a site is further that has neither served invalid blocks nor keeps not answering.
+    pub fn expects_more(&self, own: Height) -> bool {
+        self.peers.values().any(|peer| peer.reach() > own && peer.offences == 0 && peer.silences < SILENCES_MAX)
+    }
+
     /// Some site is not as far as was believed.
     fn fell_from(&mut self, reached: Height) {
         if reached >= self.reach {

@@ -3,6 +3,7 @@
 
 use std::fs;
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use godwit_tests::genesis::{Change, Settings};
@@ -75,4 +76,36 @@ fn a_validator_without_its_log_or_with_a_damaged_ledger_is_rebuilt_from_the_othe
     ensure!(Path::new(aside).join("ledger").is_dir(), "the damaged ledger is kept: {said}");
     node.start()?;
     votes_again(&mesh, &dir, node)
+}
+
+#[test]
+fn a_site_does_not_act_on_the_genesis_when_the_founder_is_rebuilt_too() -> Result<()> {
+    const ASLEEP: &str = "may have missed what the others decided";
+    let (dir, settings) = (artifacts::scratch("rebuild-two")?, Settings::usual());
+    let mut mesh = Mesh::up(Node::here("n1", &dir.join("1"))?, &settings)?;
+    for n in 2..=4 {
+        mesh.join(Node::here(&format!("n{n}"), &dir.join(n.to_string()))?, &[], &settings)?;
+    }
+    mesh.has_validators(4)?;
+    mesh.nodes.iter().try_for_each(Node::kill)?;
+    let (lost, whole) = mesh.nodes.split_at(2);
+    for node in lost {
+        let (done, said) = rebuild(node, &["--yes"])?;
+        ensure!(done, "{said}");
+        node.start()?;
+    }
+    let status = mesh.until("the rebuilt sites see each other", LONG, |mesh| mesh.agree(lost))?;
+    ensure!(status.height == 0, "{status:?}");
+    // Nothing shows that the founder's height has arrived, so the site is watched for a while.
+    for _ in 0..20 {
+        lost[1].complains(ASLEEP).context("the site acts on the genesis")?;
+        std::thread::sleep(Duration::from_millis(100));
+    }
+
+    whole.iter().try_for_each(Node::start)?;
+    mesh.until("both have caught up and act again", LONG, |mesh| {
+        mesh.agree(&mesh.nodes)?;
+        ensure!(lost.iter().all(|node| node.complains(ASLEEP).is_err()), "one still waits");
+        Ok(())
+    })
 }

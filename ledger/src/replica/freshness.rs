@@ -36,10 +36,17 @@ impl Replica {
     /// Whether the local ledger has every block that this site may have acted on before it lost its ledger. A block built after the
     /// loss settles this, but an idle mesh builds none. Then a quorum of the validators must report that they are not ahead. As many
     /// signed each block, so a correct one among them has it. This site does not count: it may have signed and forgotten.
+    ///
+    /// The validators of an early state may be the founder alone, and it may have lost its ledger too. So their reports count only
+    /// above the genesis, and while no other site offers a later block.
     #[must_use]
     pub fn has_its_past(&self) -> bool {
+        if !self.has_forgotten() || planted::is(Bug::ActOnLostLedger) {
+            return true;
+        }
+        let height = self.state.height();
         let no_further = self.other_validators().filter(|site| self.is_no_further(site)).count();
-        !self.has_forgotten() || planted::is(Bug::ActOnLostLedger) || self.state.quorum().is_met(no_further)
+        self.state.quorum().is_met(no_further) && height.0 > 0 && !self.catch_up.expects_more(height)
     }
 
     /// Whether the site [has its past](Self::has_its_past), and may also act on the containers that it has received without a

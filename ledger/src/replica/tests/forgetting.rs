@@ -141,6 +141,29 @@ fn a_boot_with_the_clock_in_1970_prolongs_the_abstention_only_until_the_clock_is
 }
 
 #[test]
+fn validators_that_may_have_lost_their_ledgers_too_confirm_neither_the_genesis_nor_a_height_below_another_sites() {
+    let mut mesh = Mesh::new();
+    let lost = |mesh: &Mesh, further: Option<u8>| {
+        let mut replica = started(mesh, Config { forgot: Some(mesh.now), ..Config::new(key(1)) });
+        let (own, tip) = (mesh.state.height(), mesh.state.tip());
+        for (from, height) in further.map(|from| (from, own.next())).into_iter().chain([(0, own), (2, own), (3, own)]) {
+            let message = LedgerMessage::Status { height, tip };
+            replica.step(mesh.now, Input::Message { from: site(from), message });
+        }
+        replica
+    };
+    assert!(!lost(&mesh, None).has_its_past(), "at the genesis");
+    mesh.say(0, Message::Register(register(1)));
+    assert!(lost(&mesh, None).has_its_past());
+    let mut replica = lost(&mesh, Some(4));
+    assert!(!replica.has_its_past(), "a member is further");
+    for seconds in 1..60 {
+        replica.step(mesh.now.after(Millis(seconds * 1000)), Input::Tick);
+    }
+    assert!(replica.has_its_past(), "a claim without blocks does not hold the site for good");
+}
+
+#[test]
 fn a_site_that_lost_its_ledger_knows_what_it_acted_on_by_a_later_block_or_by_what_enough_others_say() {
     let mut mesh = Mesh::new();
     mesh.say(0, Message::Register(register(1)));
