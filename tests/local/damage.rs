@@ -105,3 +105,18 @@ fn a_rotten_block_stops_neither_its_site_nor_a_peer_that_asks_for_it() -> Result
     spare.start()?;
     mesh.until("the asker has all", LONG, |mesh| mesh.agree(&mesh.nodes[..3])).map(drop)
 }
+
+#[test]
+fn one_of_two_validators_keeps_its_damaged_ledger() -> Result<()> {
+    let dir = artifacts::scratch("damage-pair")?;
+    let nodes = (1..=2).map(|n| Node::here(&format!("n{n}"), &dir.join(n.to_string()))).collect::<Result<_>>()?;
+    let mesh = Mesh::found(nodes, &Settings::usual())?;
+    let node = mesh.node(2);
+    add_profile(node, "first")?;
+    node.kill()?;
+    damage::overwrite(node, "ledger/CURRENT")?;
+    node.start()?;
+    let said = refused(node)?;
+    ensure!(said.contains("no quorum without it") && Path::new(&node.data()).join("ledger/CURRENT").exists(), "{said}");
+    Ok(())
+}

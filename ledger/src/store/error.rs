@@ -9,6 +9,8 @@ use crate::block::Height;
 use crate::rules::BadBlock;
 use crate::state::BadSnapshot;
 
+pub(super) const OTHER_STATE: &str = "replaying its blocks does not give the recorded state";
+
 /// An error of the block store.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
@@ -100,6 +102,15 @@ impl StoreError {
             | Self::Order { .. }
             | Self::TooNew { .. } => false,
         }
+    }
+
+    /// Whether the stored bytes have passed their checksums, and this program's rules refuse them. A faulty release does that at
+    /// every site.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_failed_replay(&self) -> bool {
+        matches!(self, Self::Damaged { what, source, .. }
+            if what == OTHER_STATE || matches!(source.as_deref(), Some(Damage::Block(_) | Damage::Snapshot(_))))
     }
 }
 

@@ -181,6 +181,7 @@ fn a_block_that_was_changed_on_disk_is_found_when_the_store_is_opened() {
     store.db.put_cf(store.column(BLOCKS), 2_u64.to_be_bytes(), canonical(&bent)).expect("puts");
     drop(store);
     let refused = Disk::open(dir.path(), &mesh.genesis).expect_err("damaged");
+    assert!(refused.is_failed_replay(), "{refused:?}");
     assert!(matches!(&refused, StoreError::Damaged { what, .. } if what == "block 2"), "{refused}");
 }
 
@@ -198,7 +199,7 @@ fn a_damaged_table_and_a_missing_manifest_are_losses_whatever_the_path() {
             std::fs::write(file, "MANIFEST-000099\n").expect("writes");
         }
         let refused = Disk::open(dir.path(), &mesh.genesis).expect_err("damaged");
-        assert!(refused.is_loss(), "{refused:?}");
+        assert!(refused.is_loss() && !refused.is_failed_replay(), "{refused:?}");
     }
 }
 

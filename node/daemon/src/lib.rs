@@ -135,6 +135,12 @@ pub fn is_loss(error: &anyhow::Error) -> bool {
 
 /// Sets a lost ledger aside and starts again, if the other sites can replace it.
 fn rebuild(data: &std::path::Path, loss: anyhow::Error) -> anyhow::Result<()> {
+    if loss.chain().any(|cause| cause.downcast_ref().is_some_and(StoreError::is_failed_replay)) {
+        return Err(loss.context(
+            "the ledger is not rebuilt without a command, because this release of godwit may fail to replay it at every site: \
+             go back to the release that ran before, or rebuild it once another site runs with this one",
+        ));
+    }
     match godwit_config::storage::damage::rebuild_ledger(data, &format!("{loss:#}")) {
         Ok(()) => reexec(),
         Err(refusal) => Err(loss.context(refusal)),

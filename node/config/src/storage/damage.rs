@@ -177,7 +177,7 @@ pub fn open_users(data: &Path, registration: Registration) -> Result<Users, ApiP
     })
 }
 
-/// Stores whether the mesh has a validator other than this site. A damaged ledger cannot tell that itself.
+/// Stores whether the validators form a quorum without this site. A damaged ledger cannot tell that itself.
 pub fn note_other_validators(data: &Path, has_others: bool) -> io::Result<()> {
     let marker = data.join(OTHER_VALIDATORS);
     match (marker.exists(), has_others) {
@@ -194,7 +194,7 @@ pub fn rebuild_ledger(data: &Path, why: &str) -> Result<(), String> {
     let refusal = if fs::read(data.join(WAL)).is_ok_and(|log| frames::is_of_another_version(wal::KIND, &log)) {
         "another release of godwit has written its write-ahead log".to_owned()
     } else if !data.join(OTHER_VALIDATORS).exists() {
-        "this site may be the mesh's only validator".to_owned()
+        "this site may be the mesh's only validator, or the others may have no quorum without it (see `godwit recover --help`)".to_owned()
     } else if super::archive::is_last(data, true) {
         "this site may be the mesh's last archive".to_owned()
     } else if cases(data).into_iter().filter(is_recent).count() >= REBUILDS_MAX {

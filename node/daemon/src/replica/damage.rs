@@ -61,9 +61,10 @@ impl Ledger {
         Ok(self.wal.reset()?)
     }
 
-    /// Stores whether this site is the only validator, which must not rebuild its ledger without a command.
+    /// Stores whether the other validators form a quorum. Otherwise they could never confirm a rebuilt ledger.
     pub fn note_other_validators(&mut self) {
-        let has_others = self.committed().validators() != [self.replica.site()];
+        let others = self.committed().validators().iter().filter(|site| **site != self.replica.site()).count();
+        let has_others = self.committed().quorum().is_met(others);
         if self.integrity.has_other_validators != Some(has_others)
             && self.replica.has_its_past()
             && damage::note_other_validators(&self.integrity.data, has_others).is_ok()

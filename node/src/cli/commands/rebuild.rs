@@ -23,7 +23,7 @@ Examples:
   godwit rebuild
   godwit rebuild --yes --json
 
-A site rebuilds a damaged ledger by itself, unless it is the only validator or the last archive. Use this command when it
+A site rebuilds a damaged ledger by itself, unless the other sites may be unable to replace it. Use this command when it
 refuses to, and before the next `godwit run` when the data directory is old. The site must be stopped. Nothing is deleted:
 the damaged files move to the directory `aside`.
 
