@@ -233,6 +233,12 @@ impl Failover {
         self
     }
 
+    /// Notes that a container was brought up after this takeover, if [`Stored`] could not say so.
+    #[doc(hidden)]
+    pub fn set_activated(&mut self, container: ContainerId, record: RecordId) {
+        self.recoveries.activated.insert(container, record);
+    }
+
     /// Sets the doubts about the standbys of local containers, for the next steps. A doubted copy releases no former standby.
     pub fn set_standby_doubts(&mut self, doubts: BTreeMap<ContainerId, StandbyDoubt>) {
         self.owner.doubts = doubts;

@@ -58,7 +58,7 @@ pub enum RecoveryResult {
 #[derive(Debug, Default)]
 pub(super) struct Recoveries {
     /// For each container, the last takeover of rules 2 or `abandon` after which it was brought up here.
-    activated: BTreeMap<ContainerId, RecordId>,
+    pub activated: BTreeMap<ContainerId, RecordId>,
     /// This site's `PassOn` and `Recovered` records that have not had their effect.
     verdicts: BTreeMap<ContainerId, FailoverChange>,
     attempts: BTreeMap<ContainerId, Attempts>,

@@ -318,6 +318,7 @@ fn prepare_directories(config: &Config) -> anyhow::Result<()> {
         make_private(dir, own).with_context(|| format!("create {} with owner-only permissions", dir.display()))?;
     }
     damage::check_side_files(&config.data_dir);
+    damage::check_verdicts(&config.data_dir)?;
     if let Err(error) = machine::record(&config.data_dir, &Board::here()) {
         warn!(%error, "cannot record the board's serial number: a copy of this disk would start on another machine");
     }

@@ -19,12 +19,15 @@ use godwit_api::view::{Problem, Registration};
 use godwit_file::WriteOptions;
 use godwit_ledger::{frames, wal};
 use godwit_options::clock::now;
-use godwit_protocol::Millis;
+use godwit_protocol::protection::LEASE_MAX;
+use godwit_protocol::record::failover::FailoverChange;
+use godwit_protocol::{ContainerId, Millis, RecordId, decode};
 use nix::libc;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use tracing::warn;
 
 use super::layout::{self, INVITATIONS, LEDGER, OTHER_VALIDATORS, RELEASE, USERS, WAL};
+use super::markers::Markers;
 use super::rebuild::{self, ASIDE, FORGOT, UNDATED};
 
 /// The report in a directory of [`ASIDE`]. Its first line is for `godwit health`, and its second has the cause.
@@ -60,7 +63,6 @@ const SIDE_FILES: &[(&str, Format, &str)] = &[
     (layout::FORMER_CLIENTS, Format::Json, "a former vehicle's volumes are not deleted"),
     (layout::HOMES, Format::Json, "a container may not be started anew if its site is lost"),
     (INVITATIONS, Format::Json, "this site's invitations have ended"),
-    (layout::LONGEST_LEASE, Format::Number, "the site assumes the mesh's present lease time"),
     (layout::MACHINE, Format::Json, "the disk is bound to this machine anew"),
     (layout::OWED_PROTECTION, Format::Json, "a new container may lack its protection: see `godwit ps`"),
     (layout::PROBLEMS_BEFORE_REBOOT, Format::Json, "all problems count as new after this site's turn to reboot"),
@@ -92,13 +94,57 @@ pub fn check_side_files(data: &Path) {
     if let Ok(Some(why)) = flaw(&data.join(layout::ARCHIVE_BOOK), Format::Json) {
         drop(report_once(data, "`archives.json` was damaged: the site learns the mesh's archives again", &why));
     }
-    // This file must never be missing, so it is replaced.
-    if let Ok(Some(why)) = flaw(&data.join(FORGOT), Format::Number) {
-        let reported = report(data, "`forgot` was damaged: a validator abstains until the next block", &why);
-        if let Err(error) = reported.and_then(|_| rebuild::write_forgot(data, UNDATED)) {
-            warn!(%error, "cannot replace {FORGOT}");
+    // These files are replaced by their most cautious value, because a site grants more without them.
+    for (name, value, loss) in [
+        (FORGOT, UNDATED.0, "a validator abstains until the next block"),
+        (
+            layout::LONGEST_LEASE,
+            LEASE_MAX.0,
+            "a validator approves no takeover until the longest possible lease has ended",
+        ),
+    ] {
+        if let Ok(Some(why)) = flaw(&data.join(name), Format::Number)
+            && let Err(error) = report(data, &format!("`{name}` was damaged: {loss}"), &why)
+                .and_then(|_| godwit_file::write(&data.join(name), format!("{value}\n"), WriteOptions::DURABLE))
+        {
+            warn!(%error, "cannot replace {name}");
         }
     }
+}
+
+/// Fails if a stored verdict is unreadable. Without it the site might start a container that it has passed on.
+pub fn check_verdicts(data: &Path) -> io::Result<()> {
+    for container in Markers(data.join(layout::VERDICTS)).all() {
+        let path = data.join(layout::VERDICTS).join(container.to_string());
+        let bytes = insist(|| fs::read(&path));
+        if let Err(why) = bytes.and_then(|bytes| decode::<FailoverChange>(&bytes).map_err(io::Error::other)) {
+            return Err(io::Error::other(format!(
+                "{} is unreadable ({why}), so this site might start a container that it has passed on: leave the site \
+                 stopped for ten minutes, and then move that file away",
+                path.display()
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Replaces a container's unreadable activation marker by the ledger's `record` of its takeover, and returns whether it was
+/// unreadable. Without the marker the site would bring the container up again, and discard its files.
+pub fn repair_activation(data: &Path, container: ContainerId, record: RecordId) -> bool {
+    let name = format!("{}/{container}", layout::ACTIVATED);
+    let path = data.join(&name);
+    let why = match insist(|| fs::read_to_string(&path)) {
+        Ok(text) if text.trim().parse::<RecordId>().is_ok() => return false,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return false,
+        Ok(_) => "it has no record's id".to_owned(),
+        Err(error) => error.to_string(),
+    };
+    let summary = format!("`{name}` was damaged: the container counts as brought up after its takeover");
+    let replace = |()| godwit_file::write(&path, record.to_string(), WriteOptions::DURABLE.mode(0o600));
+    if let Err(error) = report_once(data, &summary, &why).and_then(replace) {
+        warn!(%error, "cannot replace {name}");
+    }
+    true
 }
 
 /// A file's name, or the names of a directory's files without the temporary ones.
@@ -305,6 +351,37 @@ mod tests {
         assert_eq!((files_of(data, HOMES), data.join(PROPOSALS).exists()), (vec!["homes/a".to_owned()], false));
         assert!(cases(data).iter().any(|(_, directory)| directory.join("homes-b").exists()));
         assert_eq!(rebuild::forgot(data).unwrap(), Some(UNDATED));
+    }
+
+    #[test]
+    fn a_damaged_lease_time_becomes_the_longest() {
+        let data = with(&[(layout::LONGEST_LEASE, "rot")]);
+        check_side_files(data.path());
+        let stored = fs::read_to_string(data.path().join(layout::LONGEST_LEASE)).unwrap();
+        assert_eq!((stored.trim().parse(), notes(data.path()).len()), (Ok(LEASE_MAX.0), 1));
+    }
+
+    #[test]
+    fn a_damaged_activation_marker_gets_the_ledgers_record_and_a_whole_one_stays() {
+        let (container, first, second) = (ContainerId([1; 16]), RecordId([2; 32]), RecordId([3; 32]));
+        let name = format!("activated/{container}");
+        let data = with(&[(&name, "rot")]);
+        let data = data.path();
+        assert!(repair_activation(data, container, first) && !repair_activation(data, container, second));
+        assert!(!repair_activation(data, ContainerId([4; 16]), first), "a container that was never brought up");
+        assert_eq!((fs::read_to_string(data.join(name)).unwrap(), notes(data).len()), (first.to_string(), 1));
+    }
+
+    #[test]
+    fn a_damaged_verdict_stays_and_prevents_the_start() {
+        let container = ContainerId([1; 16]);
+        let name = format!("verdicts/{container}");
+        let data = with(&[(&name, "rotten"), ("verdicts/.half.new", "")]);
+        let data = data.path();
+        assert!(check_verdicts(data).unwrap_err().to_string().contains(&name) && data.join(&name).exists());
+        fs::write(data.join(name), godwit_protocol::encode(&FailoverChange::Evicted { container }).unwrap()).unwrap();
+        check_verdicts(data).unwrap();
+        check_verdicts(with(&[]).path()).unwrap();
     }
 
     #[test]

@@ -34,7 +34,13 @@ pub fn open(data: &Path) -> Result<(Journal<JournalEntry>, Vec<JournalEntry>), E
     };
     let loss = "a container in an open offer stays as it is until that offer ends";
     godwit_file::write(&data.join(JOURNAL_LOST), "", WriteOptions::DURABLE)
-        .and_then(|()| if path.exists() { damage::set_aside(data, &[JOURNAL], loss, &why) } else { Ok(()) })
+        .and_then(|()| {
+            if path.exists() {
+                damage::set_aside(data, &[JOURNAL], loss, &why)
+            } else {
+                damage::report_once(data, &format!("`{JOURNAL}` was missing: {loss}"), &why)
+            }
+        })
         .map_err(|source| Error::Io { operation: "set aside", path: path.clone(), source })?;
     Journal::open(path)
 }
@@ -68,7 +74,7 @@ mod tests {
             assert_eq!(offers(data, ids(&[1])).unwrap(), ids(&[]));
             content.map_or_else(|| fs::remove_file(&path), |bytes| fs::write(&path, bytes)).unwrap();
             assert!(open(data).unwrap().1.is_empty());
-            assert_eq!(damage::notes(data).len(), usize::from(content.is_some()));
+            assert_eq!(damage::notes(data).len(), 1);
             for (open, lost) in [(ids(&[1, 2]), ids(&[1, 2])), (ids(&[2, 3]), ids(&[2])), (ids(&[3]), ids(&[]))] {
                 assert_eq!(offers(data, open).unwrap(), lost);
             }

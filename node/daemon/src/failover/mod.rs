@@ -34,6 +34,7 @@ pub(crate) use farewell::Farewell;
 pub(super) use first_fence::stored_exemptions;
 use freshness::Freshness;
 use futures::future::BoxFuture;
+use godwit_config::storage::damage;
 use godwit_config::storage::layout::{ACTIVATED, LONGEST_LEASE, STANDBY, VERDICTS};
 use godwit_config::storage::markers::Markers;
 use godwit_containers::traits::ProtectionOps;
@@ -245,6 +246,17 @@ impl Protector {
 }
 
 impl FailoverHost {
+    /// Repairs the damaged activation markers from the ledger. Must be called before the site's startup recovery.
+    pub(super) fn repair_activations(&self, core: &mut LoopCore) {
+        for id in &self.activated {
+            if let Some(record) = core.ledger.committed().takeover(id).map(|takeover| takeover.record)
+                && damage::repair_activation(&core.context.config.data_dir, *id, record)
+            {
+                core.failover.set_activated(*id, record);
+            }
+        }
+    }
+
     /// Steps the failover state machine and performs its effects in order. Inputs are dropped until the site's startup recovery.
     pub(super) fn step(&mut self, core: &mut LoopCore, input: Input) -> Result<(), Fatal> {
         if !core.site.is_awake() {

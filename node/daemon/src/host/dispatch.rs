@@ -176,6 +176,7 @@ impl Host {
             self.core.site.defer_arrivals();
         }
         self.hold_unjournaled()?;
+        self.failover.repair_activations(&mut self.core);
         self.core.tasks.clear(&self.core.journaled.iter().map(JournalEntry::offer).collect());
         let (state, now) = (self.core.ledger.committed(), now());
         let (roles, containers, open) = (state.roles(), state.known(now), state.open());
