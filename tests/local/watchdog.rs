@@ -52,3 +52,20 @@ fn the_event_loop_feeds_the_watchdog_also_after_a_reexecution_and_no_child_inher
     ensure!(std::iter::from_fn(|| next(&socket).ok()).last() == Some(TRANSITION), "the stop has the loop's limit");
     Ok(())
 }
+
+#[test]
+fn health_notes_a_unit_that_allows_no_watchdog() -> Result<()> {
+    let dir = artifacts::scratch("watchdog-missing")?;
+    let (address, mut node) = (dir.join("notify"), Node::here("n1", &dir)?);
+    let _socket = UnixDatagram::bind(&address)?;
+    genesis::found(std::slice::from_ref(&node), &Settings::usual())?;
+    for (socket, is_noted) in [(String::new(), true), (format!("NOTIFY_SOCKET={}", address.display()), false)] {
+        let script = format!("exec env -u NOTIFY_SOCKET SYSTEMD_EXEC_PID=$$ {socket} \"$@\"");
+        node.wrapper = ["sh", "-c", &script, "sh"].map(str::to_owned).into();
+        node.start()?;
+        until("the site to report its health", LONG, || node.complains("\"healthy\""))?;
+        ensure!(node.complains("NotifyAccess=main").is_ok() == is_noted, "with {socket:?}");
+        node.kill()?;
+    }
+    Ok(())
+}

@@ -1,7 +1,7 @@
 //! Feeds systemd's watchdog, by the datagrams of `sd_notify(3)`, so that systemd restarts a process whose event loop hangs.
 //!
 //! The process sets the watchdog's limit itself, and the unit only allows that by `NotifyAccess=main`. So the limit follows
-//! `deadline_scale`, and an older release, which feeds no watchdog, still runs under the unit.
+//! `deadline_scale`, and systemd does not kill an older release, which feeds no watchdog.
 //!
 //! Invariant: no child inherits systemd's variables. runc would mount the socket into a container, and wait for its message.
 
@@ -48,6 +48,12 @@ pub fn variables() -> impl Iterator<Item = (&'static str, &'static OsStr)> {
 
 fn variable(name: &str) -> Option<&'static OsStr> {
     variables().find_map(|(its, value)| (its == name).then_some(value))
+}
+
+/// Whether this is the main process of a unit that allows no watchdog. `INVOCATION_ID` cannot tell, because children inherit it.
+#[must_use]
+pub fn is_missing() -> bool {
+    variable(SOCKET).is_none() && env::var("SYSTEMD_EXEC_PID").is_ok_and(|pid| pid.parse() == Ok(std::process::id()))
 }
 
 /// Gives the process the time to start or to stop.

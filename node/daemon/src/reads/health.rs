@@ -208,6 +208,12 @@ impl Snapshot {
             .chain(pending)
             .chain(parts.context.keepers.failing())
             .chain(godwit_config::storage::damage::notes(&parts.context.config.data_dir))
+            .chain(godwit_containers::systemd::watchdog::is_missing().then(|| Problem {
+                problem: "this site's unit allows no watchdog, so systemd does not restart it if it hangs".to_owned(),
+                remedy: Some(
+                    "add `NotifyAccess=main` to [Service] by `systemctl edit godwit`, and restart the site".to_owned(),
+                ),
+            }))
             .chain(leftovers)
             .chain(self.judge_ephemeral_sites(is_away))
             .chain(godwit_space::health_note(&parts.context.config.data_dir))
