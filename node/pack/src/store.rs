@@ -247,6 +247,8 @@ impl Store {
             return Err(corrupt("its root is missing"));
         }
         if root == self.head.root && (self.is_renewal)(&self.head.statement, statement) {
+            // Fails if the disk has become read-only or the store is gone, and writes nothing.
+            File::options().write(true).open(self.directory.join(self.head.pack()))?;
             self.head.statement = statement.to_vec();
             return Ok(());
         }

@@ -198,3 +198,16 @@ fn a_store_of_an_earlier_release_keeps_its_format_until_its_compaction() {
     assert_holds(path, 4..9, b"new");
     assert_eq!(files(), ["pack-v2"]);
 }
+
+#[test]
+fn a_store_that_is_gone_confirms_no_renewal() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("store");
+    let (renewed, received) = session(&path, |sender| {
+        checkpoint(sender, 0..3, b"idle 1").and_then(|_| checkpoint(sender, 0..3, b"idle 2")).unwrap();
+        fs::remove_dir_all(&path).unwrap();
+        checkpoint(sender, 0..3, b"idle 3")
+    });
+    assert!(renewed.is_err());
+    assert_eq!(received.unwrap_err().kind(), io::ErrorKind::NotFound);
+}

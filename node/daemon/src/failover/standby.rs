@@ -34,6 +34,9 @@ use crate::loop_core::LoopCore;
 /// Timeout for reading the stream's header and for this site's ledger to catch up with the owner's.
 const OPENING: Duration = Duration::from_secs(5);
 
+/// The disk gets one renewal in each such period, in ms. After a restart of the standby, a copy's age is too high by at most this.
+const RENEWAL_PERIOD: u64 = 3_600_000;
+
 /// Reads the owner's signed statement of a store's latest checkpoint.
 pub(super) fn statement(store: &Path) -> Option<Signed<Checkpoint>> {
     decode(&Head::read(store).ok()??.statement).ok()
@@ -45,6 +48,7 @@ fn is_renewal(stored: &[u8], new: &[u8]) -> bool {
         return false;
     };
     stored.author == new.author
+        && stored.body.taken.0 / RENEWAL_PERIOD == new.body.taken.0 / RENEWAL_PERIOD
         && new.body == Checkpoint { sequence: new.body.sequence, taken: new.body.taken, ..stored.body }
 }
 
