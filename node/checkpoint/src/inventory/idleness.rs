@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
 
 use procfs::process::Process;
 
@@ -22,6 +23,9 @@ use crate::dirty::target::status_line;
 
 /// The CPU time that a process may take to return to its waits, in ticks of 10 ms. Its two parts are rounded apart.
 const TICKS_MAX: u64 = 2;
+
+/// A container with more entries in its tmpfs mounts is never idle, since each check reads them all.
+const TMPFS_ENTRIES_MAX: usize = 4096;
 
 /// The state that others can change without waking a thread: the TCP and UDP counters of the network namespace, and the tmpfs mounts.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,17 +40,36 @@ impl Surroundings {
     #[must_use]
     pub fn of(root: u32) -> Option<Self> {
         let (mounts, mut hasher) = (Process::new(root.cast_signed()).ok()?.mountinfo().ok()?, DefaultHasher::new());
+        let mut room = TMPFS_ENTRIES_MAX;
         for mount in mounts.0.iter().filter(|mount| tmpfs::is_own(mount)) {
-            tmpfs::find(root, &mount.mount_point, |_, file| {
-                (file.ino(), file.len(), file.ctime(), file.ctime_nsec()).hash(&mut hasher);
-                false
-            });
+            let top = Path::new(&format!("/proc/{root}/root")).join(mount.mount_point.strip_prefix("/").ok()?);
+            hash_entries(top, &mut room, &mut hasher)?;
         }
         let read = |file: &str| fs::read_to_string(format!("/proc/{root}/net/{file}"));
         // A kernel without IPv6 lacks the second file.
         let counters = read("snmp").ok()? + &read("snmp6").unwrap_or_default();
         Some(Self { packets: transport_counters(&counters), tmpfs: hasher.finish() })
     }
+}
+
+/// Hashes the entries of the file system at `top`, and takes their number from `room`. None if one is unreadable, or they do not fit.
+fn hash_entries(top: PathBuf, room: &mut usize, hasher: &mut DefaultHasher) -> Option<()> {
+    let device = fs::symlink_metadata(&top).ok()?.dev();
+    let mut paths = vec![top];
+    while let Some(path) = paths.pop() {
+        let file = fs::symlink_metadata(&path).ok()?;
+        if file.dev() != device {
+            continue;
+        }
+        (file.ino(), file.len(), file.ctime(), file.ctime_nsec()).hash(hasher);
+        if file.is_dir() {
+            for entry in fs::read_dir(path).ok()? {
+                *room = room.checked_sub(1)?;
+                paths.push(entry.ok()?.path());
+            }
+        }
+    }
+    Some(())
 }
 
 /// The counters of TCP, and those of the datagrams that were read or sent. An interface also counts the multicast of its link, which
@@ -161,5 +184,15 @@ mod tests {
         ] {
             assert!(!is_idle(50, &[(1, other.clone())]), "{other:?}");
         }
+    }
+
+    #[test]
+    fn a_file_system_that_is_unreadable_or_too_large_has_no_hash() {
+        let top = tempfile::tempdir().unwrap();
+        fs::create_dir_all(top.path().join("a/b/c")).unwrap();
+        let has_hash = |path: &str, mut room: usize| {
+            hash_entries(top.path().join(path), &mut room, &mut DefaultHasher::new()).is_some()
+        };
+        assert_eq!([has_hash("a", 2), has_hash("a", 1), has_hash("absent", 2)], [true, false, false]);
     }
 }

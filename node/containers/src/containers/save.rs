@@ -425,6 +425,7 @@ impl<E: Engine> SaveJob<E> {
         let may_idle = saver.skips_idle && !released.iter().any(|one| one.has_gpu_state);
         let surroundings: Option<Vec<_>> =
             checked.iter().map(|one| may_idle.then(|| Surroundings::of(one.init.pid))?).collect();
+        let sessions: Vec<_> = self.members.iter().map(|one| self.sessions.watch(one.container)).collect();
 
         let (_turn, criu) = (self.turn()?, &self.config.criu);
         let dumps = side_by_side(checked.iter_mut().collect(), |one| {
@@ -445,7 +446,7 @@ impl<E: Engine> SaveJob<E> {
         let captured = self.route(NextHop::Nowhere).and_then(|()| {
             BriefDump::run_all(self.freeze_together(dumps)?, |trees| {
                 let (carried, memory) = self.read_frozen(saver, &mut checked, trees)?;
-                let dump = surroundings.and_then(|its| idle::watch(&checked, trees, its, &carried));
+                let dump = surroundings.and_then(|its| idle::watch(&checked, trees, (its, sessions), &carried));
                 Ok((carried, memory, dump))
             })
         });

@@ -22,7 +22,7 @@ use godwit_deadline::scaled;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use oci_spec::runtime::Process as OciProcess;
-pub(super) use pause::{Pauses, Turn};
+pub(super) use pause::{Pauses, SessionWatch, Turn};
 use processes::Processes;
 use tempfile::TempDir;
 pub use terminal::Terminal;

@@ -32,6 +32,7 @@ use super::file_sync::{self, SyncRoot};
 use super::process::Init;
 use super::slept::SleepStart;
 use crate::disk::{read_at_most, read_json};
+use crate::exec::SessionWatch;
 use crate::spec::MAX_FILE;
 use crate::{ErrorKind, Spec};
 
@@ -115,6 +116,7 @@ pub(crate) struct LastDump {
     pub at: Instant,
     /// For each running member.
     pub processes: Vec<(Init, Idleness, Carried)>,
+    pub sessions: Vec<SessionWatch>,
     /// The children of each member's node.
     pub children: Vec<Vec<Id>>,
 }

@@ -38,11 +38,7 @@ pub(in crate::inventory) fn is_own(mount: &MountInfo) -> bool {
 }
 
 /// The path in the container of the first entry that matches. Stays on the file system at `mount_point`.
-pub(in crate::inventory) fn find(
-    pid: u32,
-    mount_point: &Path,
-    mut matches: impl FnMut(&Path, &Metadata) -> bool,
-) -> Option<PathBuf> {
+fn find(pid: u32, mount_point: &Path, mut matches: impl FnMut(&Path, &Metadata) -> bool) -> Option<PathBuf> {
     let root = PathBuf::from(format!("/proc/{pid}/root"));
     let mut paths = vec![root.join(mount_point.strip_prefix("/").ok()?)];
     let device = fs::symlink_metadata(&paths[0]).ok()?.dev();

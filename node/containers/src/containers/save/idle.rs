@@ -18,19 +18,20 @@ use super::{CheckedMember, SaveJob, add_root};
 use crate::ErrorKind;
 use crate::containers::checkpoint_dir::{self, IMAGES};
 use crate::engine::Engine;
+use crate::exec::SessionWatch;
 use crate::migration::preflight::has_sysv_objects;
 use crate::migration::saved::{LastDump, Saved, SaverState};
 use crate::migration::slept::SleepStart;
 
-/// The age at which a dump is replaced in any case. No counter shows what an exec session changes in the kernel without waking a
-/// thread, such as the content of a FIFO that nobody reads.
+/// The age at which a dump is replaced in any case. No counter shows what a session of `docker exec` changes without waking a
+/// thread, such as a mapped tmpfs file or the content of a FIFO that nobody reads.
 const AGE_MAX: Duration = Duration::from_secs(3600);
 
 /// Begins to watch frozen members; none if their idleness cannot be told. The result still lacks the children of their nodes.
 pub(super) fn watch(
     members: &[CheckedMember<'_>],
     trees: &[&Tree],
-    surroundings: Vec<Surroundings>,
+    (surroundings, sessions): (Vec<Surroundings>, Vec<SessionWatch>),
     carried: &[Carried],
 ) -> Option<LastDump> {
     let mut processes = Vec::new();
@@ -38,7 +39,7 @@ pub(super) fn watch(
         mark_calls(&one.member.dir.join(IMAGES), tree).ok()?;
         processes.push((one.init, Idleness::begin(tree, surroundings)?, carried.clone()));
     }
-    Some(LastDump { since: SleepStart::now(), at: Instant::now(), processes, children: Vec::new() })
+    Some(LastDump { since: SleepStart::now(), at: Instant::now(), processes, sessions, children: Vec::new() })
 }
 
 impl<E: Engine> SaveJob<E> {
@@ -47,6 +48,7 @@ impl<E: Engine> SaveJob<E> {
         let (taken, running) = (now(), self.running());
         // No counter shows a change of a System V object.
         let is_idle = last.at.elapsed() < AGE_MAX
+            && last.sessions.iter().all(SessionWatch::is_quiet)
             && running.iter().map(|(_, init)| init).eq(last.processes.iter().map(|(init, ..)| init))
             && last.children.iter().flat_map(|children| &children[1..]).all(|id| saver.sender.has(id))
             && last
