@@ -1,7 +1,7 @@
 //! Collects the images that Godwit has brought and that nothing needs, least recently used first. `docs/images.md` describes
 //! the behaviour.
 //!
-//! Invariant: neither an upload that has a name nor an image of the host's owner is collected.
+//! Invariant: neither an upload nor an image of the host's owner is collected.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock, Weak};
@@ -90,8 +90,7 @@ fn is_collectable(image: &SurveyedImage, is_configured: bool, now: Time) -> bool
         && match image.origin() {
             ImageOrigin::Received => true,
             ImageOrigin::Pulled => is_configured && !is_awaited,
-            ImageOrigin::Uploaded => is_configured && image.is_replaced(),
-            ImageOrigin::Host => false,
+            ImageOrigin::Uploaded | ImageOrigin::Host => false,
         }
 }
 
@@ -177,9 +176,7 @@ impl DiskKeeper {
         };
         for image in survey.images.iter().rev() {
             let Some(cause) = cause() else { break };
-            // Uploads do not count towards the limit.
-            let helps = cause == "disk" || image.origin() != ImageOrigin::Uploaded;
-            if helps && is_collectable(image, self.collector.is_configured(), now()) {
+            if is_collectable(image, self.collector.is_configured(), now()) {
                 match self.remove_surveyed(image, cause).await {
                     Ok(()) => has_freed = true,
                     // Docker refuses as long as a container of the host's owner has the image.
@@ -247,14 +244,9 @@ mod tests {
         let brought = Some(BroughtImage { reserved: Some(Time(0)), ..BroughtImage::default() });
         let reserved = SurveyedImage { brought, ..received.clone() };
         assert!(is_collectable(&reserved, true, Time(RESERVATION.0)));
-        let names = ["app:1".to_owned()].into_iter().collect();
-        let brought = Some(BroughtImage { arrival: Arrival::Uploaded, names, ..BroughtImage::default() });
-        let replaced = SurveyedImage { brought, ..received.clone() };
-        assert!(is_collectable(&replaced, true, later) && !is_collectable(&replaced, false, later));
         for kept in [
             reserved,
             image(Arrival::Uploaded),
-            SurveyedImage { names: vec!["app:1".to_owned()], ..replaced },
             SurveyedImage { brought: None, ..received.clone() },
             SurveyedImage { names: vec!["tagged-by-the-owner:1".to_owned()], ..received.clone() },
             SurveyedImage { needs: vec![Need::OPERATION], ..received },

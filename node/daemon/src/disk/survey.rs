@@ -53,11 +53,6 @@ impl SurveyedImage {
         self.brought.as_ref()?.reference.as_ref()
     }
 
-    /// Whether all its names have passed to newer images.
-    pub fn is_replaced(&self) -> bool {
-        self.names.is_empty() && self.brought.as_ref().is_some_and(|brought| !brought.names.is_empty())
-    }
-
     pub(super) fn is_reserved(&self, now: Time) -> bool {
         let reserved = self.brought.as_ref().and_then(|brought| brought.reserved);
         reserved.is_some_and(|at| now.0.abs_diff(at.0) < RESERVATION.0)

@@ -147,10 +147,11 @@ fn is_upload_of(image: &SurveyedImage, tenant: Option<&str>) -> bool {
 
 /// Whether a prune removes an image. An upload whose names have all passed to newer ones needs no `uploads`.
 fn is_pruned(image: &SurveyedImage, tenant: Option<&str>, uploads: bool) -> bool {
+    let is_replaced = image.names.is_empty() && image.brought.as_ref().is_some_and(|brought| !brought.names.is_empty());
     image.needs.is_empty()
         && match image.origin() {
             ImageOrigin::Pulled | ImageOrigin::Received => tenant.is_none(),
-            ImageOrigin::Uploaded => (uploads || image.is_replaced()) && is_upload_of(image, tenant),
+            ImageOrigin::Uploaded => (uploads || is_replaced) && is_upload_of(image, tenant),
             ImageOrigin::Host => false,
         }
 }
