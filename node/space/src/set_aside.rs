@@ -248,15 +248,20 @@ impl SetAside {
             if entry.readers.is_held() || self.is_unfinished(entry) {
                 return Err(busy(&item.id));
             }
-            fs::rename(&item.path, &nameless).map_err(failed)?;
+            // The record comes first, because the next start finishes the removal of a renamed item.
+            book.removed.push_back((removal.clone(), owner));
+            self.write(&mut book);
+            if let Err(error) = fs::rename(&item.path, &nameless) {
+                book.removed.pop_back();
+                self.write(&mut book);
+                return Err(failed(error));
+            }
             book.entries.remove(&item.id);
-            if book.removed.len() >= RECORD_MAX {
+            while book.removed.len() > RECORD_MAX {
                 book.removed.pop_front();
             }
-            book.removed.push_back((removal.clone(), owner));
         }
         info!(item = removal.id, bytes = removal.size_bytes, user = removal.user, "removing set-aside data");
-        self.save();
         let remove = |path: &Path| if path.is_dir() { godwit_disk::remove_tree(path) } else { fs::remove_file(path) };
         let removed = sync_name(&nameless).and_then(|()| remove(&nameless));
         // A full disk has room for the record only now.
@@ -264,9 +269,12 @@ impl SetAside {
         removed.map(|()| removal).map_err(failed)
     }
 
-    /// Writes the book if it has changed. After a failure the next call tries again.
     fn save(&self) {
-        let mut book = self.book.lock();
+        self.write(&mut self.book.lock());
+    }
+
+    /// Writes the book if it has changed. After a failure the next call tries again.
+    fn write(&self, book: &mut Book) {
         let bytes = serde_json::to_vec(&*book).unwrap_or_default();
         if bytes != book.saved {
             match godwit_file::write(&self.data_dir.join(SET_ASIDE_BOOK), &bytes, WriteOptions::DURABLE) {
