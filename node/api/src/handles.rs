@@ -271,6 +271,8 @@ handles! {
     trait MeshApi {
         /// The mesh's rules version and parameters.
         fn parameters(&self) -> Pending<MeshView>;
+        /// The same with the outdated vehicles, for which it asks all sites.
+        fn parameters_with_vehicles(&self) -> Pending<MeshView>;
         fn approve(&self, proposal: Proposal) -> Pending<Signed<Proposal>>;
         fn approve_reclaim(&self, approval: ReclaimApproval) -> Pending<Signed<ReclaimApproval>>;
         fn approve_amendment(&self, proposal: MeshProposal, force: bool) -> Pending<Signed<MeshProposal>>;

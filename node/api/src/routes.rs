@@ -243,10 +243,21 @@ async fn approve_reclaim(
     api.site.mesh.approve_reclaim(consent).await.map(Json)
 }
 
+/// Unknown parameters are ignored, as in the releases whose route had none.
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct MeshQuery {
+    /// Ask all sites for their vehicles' versions, and fill `outdated_vehicles`. That takes up to 2 s.
+    #[serde(default)]
+    vehicles: bool,
+}
+
 /// The mesh's rules version and parameters, and the members that are too old for an upgrade.
-#[utoipa::path(get, path = "/v1/mesh", responses((status = OK, body = MeshView), (status = "default", body = ApiProblem)))]
-async fn mesh(State(api): State<Api>) -> Answer<MeshView> {
-    api.site.mesh.parameters().await.map(Json)
+#[utoipa::path(get, path = "/v1/mesh", params(MeshQuery),
+    responses((status = OK, body = MeshView), (status = "default", body = ApiProblem)))]
+async fn mesh(State(api): State<Api>, Params(MeshQuery { vehicles }): Params<MeshQuery>) -> Answer<MeshView> {
+    let view = if vehicles { api.site.mesh.parameters_with_vehicles() } else { api.site.mesh.parameters() };
+    view.await.map(Json)
 }
 
 #[derive(Deserialize, IntoParams)]

@@ -336,6 +336,10 @@ impl MeshApi for Adapter {
         self.send(ApiRequest::Mesh)
     }
 
+    fn parameters_with_vehicles(&self) -> Pending<MeshView> {
+        self.parameters()
+    }
+
     fn approve(&self, proposal: Proposal) -> Pending<Signed<Proposal>> {
         self.send(|reply| ApiRequest::Approve(Box::new(proposal), reply))
     }

@@ -251,6 +251,10 @@ impl MeshApi for FakeSite {
         Pending::ready(Ok(mesh()))
     }
 
+    fn parameters_with_vehicles(&self) -> Pending<MeshView> {
+        self.parameters()
+    }
+
     fn approve(&self, _: Proposal) -> Pending<Signed<Proposal>> {
         // A site that is stopping drops the request.
         Pending::channel().1

@@ -31,7 +31,7 @@ pub struct MeshView {
     pub parameters: Vec<ParameterView>,
     /// The members that are not known to support `newest_rules`.
     pub outdated: Vec<OutdatedView>,
-    /// The enrolled vehicles that are not known to support `newest_rules`. Empty once those are in force.
+    /// The enrolled vehicles that are not known to support `newest_rules`. Empty once those are in force, and without `vehicles=true`.
     #[serde(default)]
     pub outdated_vehicles: Vec<OutdatedVehicle>,
 }

@@ -17,6 +17,10 @@ use super::Requests;
 #[deny(clippy::missing_trait_methods)]
 impl MeshApi for Requests {
     fn parameters(&self) -> Pending<MeshView> {
+        self.backlog.admit(self.validator.clone().mesh())
+    }
+
+    fn parameters_with_vehicles(&self) -> Pending<MeshView> {
         let validator = self.validator.clone();
         self.run(move |commands, _| async move {
             let mesh = validator.mesh().await?;

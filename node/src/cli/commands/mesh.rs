@@ -115,7 +115,7 @@ fn removal(key: &str) -> Result<Setting, String> {
 pub async fn upgrade(api: &ApiClient, args: &UpgradeArgs, out: Out) -> Result<(), CliError> {
     // Reads first: in a pipeline the validator before this one may complete the upgrade.
     let received = (!args.files.is_empty()).then(|| PendingApproval::<MeshProposal>::read(&args.files));
-    let mesh = view(api).await?;
+    let mesh: MeshView = api.get(&["v1", "mesh"], &[("vehicles", "true".to_owned())]).await?;
     if mesh.rules >= mesh.newest_rules {
         return out.show(&mesh, |mesh| format!("the mesh follows rules {}, the newest of this godwit\n", mesh.rules));
     }
