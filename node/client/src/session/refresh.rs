@@ -164,7 +164,12 @@ impl Session {
                     (Some(at), _) => self.wait_at(site, at),
                     (_, Some(rules)) => self.note_too_old(site, rules),
                     _ => {
-                        warn!(site = %self.sites.name(&site), %error, "refusing a site's directory: check the genesis file");
+                        warn!(
+                            site = %self.sites.name(&site),
+                            %error,
+                            "refusing a site's directory: check the genesis file. If the client refuses all sites, stop it \
+                             and delete the `.directory` file in its state directory"
+                        );
                     }
                 }
                 self.refresh.answered = self.query();
@@ -184,9 +189,13 @@ impl Session {
         }
     }
 
-    fn note_too_old(&self, site: SiteId, rules: u16) {
+    /// No signature covers a site's claim. So the serving site is asked again, and any verified view withdraws the note.
+    fn note_too_old(&mut self, site: SiteId, rules: u16) {
         if self.status.send_if_modified(|status| status.unsupported_rules.replace(rules) != Some(rules)) {
             warn!(site = %self.sites.name(&site), "{}", too_old(rules));
+            if let Some(link) = self.informant().and_then(|informant| self.links.get_mut(&informant)) {
+                link.fetched = None;
+            }
         }
     }
 
@@ -217,9 +226,7 @@ impl Session {
 
     fn take_view(&mut self, view: View) {
         self.recoveries.learn(view.operator());
-        if view.height() > self.view.height() {
-            self.status.send_if_modified(|status| status.unsupported_rules.take().is_some());
-        }
+        self.status.send_if_modified(|status| status.unsupported_rules.take().is_some());
         self.status.send_if_modified(|status| {
             status
                 .recovery
