@@ -14,8 +14,11 @@ use socket2::{Domain, Socket, Type};
 use super::{conntrack, nft};
 use crate::ErrorKind;
 
-/// The longest time between two checks, for a change that keeps the sizes of a legacy table.
+/// The longest time between two checks.
 const TRUSTED: Duration = Duration::from_secs(300);
+
+/// The same while a legacy table exists. A new policy or order of rules keeps its sizes.
+const TRUSTED_WITH_LEGACY: Duration = Duration::from_secs(30);
 
 /// A `struct ipt_getinfo` of `linux/netfilter_ipv4/ip_tables.h`. Its first 32 bytes are the table's name.
 type LegacyTable = [u8; 84];
@@ -74,7 +77,8 @@ pub(crate) struct Checked(Option<(Generation, Instant)>);
 impl Checked {
     /// Whether the firewall is as at the last successful check.
     fn holds(&self, now: Option<&Generation>) -> bool {
-        self.0.as_ref().is_some_and(|(then, at)| Some(then) == now && at.elapsed() < TRUSTED)
+        let trusted = |then: &Generation| if then.legacy.is_empty() { TRUSTED } else { TRUSTED_WITH_LEGACY };
+        self.0.as_ref().is_some_and(|(then, at)| Some(then) == now && at.elapsed() < trusted(then))
     }
 
     /// Runs a check, unless the last one succeeded and the firewall has not changed since its beginning. A check must leave complete
@@ -95,27 +99,40 @@ impl Checked {
 
 /// The listing of one of Godwit's nftables tables after its last installation.
 #[derive(Default)]
-pub(crate) struct Installed(Option<String>);
+pub(crate) struct Installed {
+    listing: Option<String>,
+    /// Whether two installations in a row have left that listing. Another program may flush the table before one of them is listed.
+    is_confirmed: bool,
+}
 
 impl Installed {
-    /// Installs a table, such as `ip godwit-entries`, unless it is as the last installation has left it.
+    /// Installs a table, such as `ip godwit-entries`, unless it is as the last two installations have left it.
     pub async fn restore(
         &mut self,
         table: &str,
         install: impl Future<Output = Result<(), ErrorKind>>,
     ) -> Result<(), ErrorKind> {
-        if self.0.is_none() || self.0 != listing(table).await {
-            self.0 = None;
+        if !self.is_confirmed || self.listing != listing(table).await {
             install.await?;
-            self.0 = listing(table).await;
+            let listing = listing(table).await;
+            *self = Self { is_confirmed: listing.is_some() && listing == self.listing, listing };
         }
         Ok(())
     }
 }
 
-/// A table without the counters and the elements of its sets, which packets change.
+/// A table without what packets change: the counters, and the elements of its dynamic sets and maps.
 async fn listing(table: &str) -> Option<String> {
-    nft::run(&["--terse", "--stateless", "list", "table", table], "").await.ok()
+    let terse = nft::run(&["--terse", "--stateless", "list", "table", table], "").await.ok()?;
+    let mut elements = String::new();
+    for block in terse.split("\n\t}").filter(|block| !block.contains("dynamic") && !block.contains("timeout")) {
+        for line in block.lines() {
+            if let [kind @ ("set" | "map"), name, "{"] = Vec::from_iter(line.split_whitespace())[..] {
+                elements += &nft::run(&["--stateless", "list", kind, table, name], "").await.ok()?;
+            }
+        }
+    }
+    Some(terse + &elements)
 }
 
 #[cfg(test)]
@@ -161,16 +178,34 @@ mod tests {
     }
 
     #[test]
+    fn a_check_holds_for_a_shorter_time_beside_a_legacy_table() {
+        let holds = |tables: usize| {
+            let generation = || Generation { nftables: [0; 4], legacy: vec![[0; 84]; tables] };
+            let then = Instant::now().checked_sub(TRUSTED_WITH_LEGACY).unwrap();
+            Checked(Some((generation(), then))).holds(Some(&generation()))
+        };
+        assert_eq!([holds(0), holds(1)], [true, false]);
+    }
+
+    #[test]
     fn a_table_is_installed_again_only_if_it_has_changed() {
         in_own_namespace(async {
-            let (mut installed, script) = (Installed::default(), "table ip t {\nchain c {\ncounter accept\n}\n}\n");
-            for damage in ["", "flush table ip t\n", "flush ruleset\n"] {
+            let script = "add table ip t\nflush table ip t\ntable ip t {\nchain c {\ncounter accept\n}\n\
+                set seen { type inet_service; flags dynamic, timeout; }\nset open { type inet_service; }\n}\n\
+                add element ip t open { 8080 }\n";
+            // Another program flushes the table between the first installation and its listing.
+            let (mut installed, flushed) = (Installed::default(), format!("{script}flush table ip t\n"));
+            installed.restore("ip t", nft::apply(&flushed)).await.unwrap();
+            installed.restore("ip t", nft::apply(script)).await.unwrap();
+            for damage in ["", "flush table ip t\n", "flush set ip t open\n", "flush ruleset\n"] {
                 nft::apply(damage).await.unwrap();
                 installed.restore("ip t", nft::apply(script)).await.unwrap();
+                nft::apply("add element ip t seen { 9 }\n").await.unwrap();
                 let whole = Generation::read().unwrap();
                 installed.restore("ip t", nft::apply(script)).await.unwrap();
                 assert_eq!(Generation::read().unwrap(), whole);
-                assert!(listing("ip t").await.unwrap().contains("accept"));
+                let listed = listing("ip t").await.unwrap();
+                assert!(listed.contains("accept") && listed.contains("8080"), "{listed}");
             }
         });
     }

@@ -102,11 +102,14 @@ impl Policies {
 
     async fn are_lacking(&mut self) -> bool {
         let six = self.range.six.to_string();
+        let mut are_lacking = false;
+        // A failed listing is no reason for a reload, but the check must run again.
         let check = async {
-            let are_lacking = table().await.is_some_and(|table| !has_policies(&table) || !table.contains(&six));
+            let table = read_table().await.map_err(drop)?;
+            are_lacking = table.is_some_and(|table| !has_policies(&table) || !table.contains(&six));
             if are_lacking { Err(()) } else { Ok(()) }
         };
-        self.checked.after_change(check).await.is_err()
+        self.checked.after_change(check).await.is_err() && are_lacking
     }
 }
 
@@ -116,8 +119,17 @@ pub fn is_installed() -> bool {
 
 /// firewalld's nftables table, if it has one that filters.
 pub(crate) async fn table() -> Option<String> {
-    let table = nft::run(&["--terse", "list", "table", "inet", "firewalld"], "").await;
-    table.ok().filter(|table| table.contains("hook forward"))
+    read_table().await.ok().flatten()
+}
+
+/// As [`table`], and tells a failure of `nft` from an absent table.
+async fn read_table() -> Result<Option<String>, ErrorKind> {
+    match nft::run(&["--terse", "list", "table", "inet", "firewalld"], "").await {
+        Err(ErrorKind::Network(why)) if why.starts_with("nft: ") && why.contains("No such file or directory") => {
+            Ok(None)
+        }
+        listed => listed.map(|table| Some(table).filter(|table| table.contains("hook forward"))),
+    }
 }
 
 /// Whether firewalld's table jumps to both policies.
