@@ -24,6 +24,22 @@ struct Served {
     acceptor: TlsAcceptor,
     chain: Vec<CertificateDer<'static>>,
     fingerprint: String,
+    /// The [`Files::digest`] of its files.
+    digest: [u8; 32],
+}
+
+/// The paths and the contents of a certificate's file and of its key's.
+struct Files<'a>([(&'a Path, Vec<u8>); 2]);
+
+impl<'a> Files<'a> {
+    fn read(certificate: &'a Path, key: &'a Path) -> Result<Self, BadIdentity> {
+        let read = |path: &'a Path| std::fs::read(path).map(|bytes| (path, bytes)).map_err(bad(path));
+        Ok(Self([read(certificate)?, read(key)?]))
+    }
+
+    fn digest(&self) -> [u8; 32] {
+        self.0.iter().fold(Sha256::new(), |all, (_, bytes)| all.chain_update(Sha256::digest(bytes))).finalize().into()
+    }
 }
 
 /// Why a certificate or key is of no use.
@@ -47,16 +63,18 @@ pub fn fingerprint(certificate: &[u8]) -> String {
 }
 
 impl Served {
-    fn read(certificate: &Path, key: &Path) -> Result<Self, BadIdentity> {
-        let chain = CertificateDer::pem_file_iter(certificate).and_then(Iterator::collect::<Result<Vec<_>, _>>);
+    fn parse(files: Files<'_>) -> Result<Self, BadIdentity> {
+        let digest = files.digest();
+        let [(certificate, certificate_pem), (key, key_pem)] = files.0;
+        let chain = CertificateDer::pem_slice_iter(&certificate_pem).collect::<Result<Vec<_>, _>>();
         let chain = chain.map_err(bad(certificate))?;
         let fingerprint = fingerprint(chain.first().ok_or("it holds no certificate").map_err(bad(certificate))?);
-        let secret = PrivateKeyDer::from_pem_file(key).map_err(bad(key))?;
+        let secret = PrivateKeyDer::from_pem_slice(&key_pem).map_err(bad(key))?;
         let config = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()))
             .with_safe_default_protocol_versions()
             .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain.clone(), secret))
             .map_err(bad(key))?;
-        Ok(Self { acceptor: TlsAcceptor::from(Arc::new(config)), chain, fingerprint })
+        Ok(Self { acceptor: TlsAcceptor::from(Arc::new(config)), chain, fingerprint, digest })
     }
 }
 
@@ -66,7 +84,7 @@ impl Identity {
     /// # Errors
     /// [`BadIdentity`] names the file.
     pub fn read(certificate: &Path, key: &Path) -> Result<Self, BadIdentity> {
-        let served = Served::read(certificate, key)?;
+        let served = Served::parse(Files::read(certificate, key)?)?;
         Ok(Self { fingerprint: served.fingerprint.clone(), served: Arc::new(Mutex::new(served)) })
     }
 
@@ -76,12 +94,14 @@ impl Identity {
     /// [`BadIdentity`] if a file is incomplete, or the key is another certificate's. The former chain stays in use.
     #[doc(hidden)]
     pub fn renew(&self, certificate: &Path, key: &Path) -> Result<Option<String>, BadIdentity> {
-        let (read, mut served) = (Served::read(certificate, key)?, self.served.lock());
-        if read.chain == served.chain {
+        let files = Files::read(certificate, key)?;
+        if files.digest() == self.served.lock().digest {
             return Ok(None);
         }
+        let (read, mut served) = (Served::parse(files)?, self.served.lock());
+        let renewed = (read.chain != served.chain).then(|| read.fingerprint.clone());
         *served = read;
-        Ok(Some(served.fingerprint.clone()))
+        Ok(renewed)
     }
 
     pub(super) fn acceptor(&self) -> TlsAcceptor {
