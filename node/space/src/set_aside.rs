@@ -2,6 +2,7 @@
 //!
 //! Invariant: an item is collected only after it has lain unchanged for the whole time of the setting. That time is counted on the
 //! monotonic clock while the site runs, so no date and no lack of disk space shortens it. A lost count begins again.
+//! Invariant: the passwords of backup stores are never collected, nor is a ledger before the site has its blocks again.
 //! Invariant: an item loses its name before its first file goes, and never while it is read.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -11,9 +12,10 @@ use std::time::{Duration, Instant};
 use std::{fs, io};
 
 use godwit_api::error::{ApiProblem, Kind};
-use godwit_api::view::{RemovedSetAside, SetAsideItem, SetAsideList};
+use godwit_api::view::{RemovedSetAside, SetAsideItem, SetAsideKind, SetAsideList};
 use godwit_config::storage::json;
-use godwit_config::storage::layout::SET_ASIDE_BOOK;
+use godwit_config::storage::layout::{BACKUP_BOOK, LEDGER, SET_ASIDE_BOOK};
+use godwit_config::storage::rebuild::FORGOT;
 use godwit_containers::copy::scratch;
 use godwit_containers::tree_move::sync_name;
 use godwit_file::WriteOptions;
@@ -39,7 +41,6 @@ const PAUSE_MAX: Duration = Duration::from_secs(3600);
 pub type Visible<'a> = &'a dyn Fn(Option<&Owner>) -> bool;
 
 /// A site's set-aside data.
-#[derive(Debug)]
 pub struct SetAside {
     data_dir: PathBuf,
     /// The time after which an item is collected; none is for ever.
@@ -47,6 +48,7 @@ pub struct SetAside {
     opened: Instant,
     book: Mutex<Book>,
     writers: Hold,
+    lacks_blocks: Box<dyn Fn() -> bool + Send + Sync>,
 }
 
 /// Keeps data from being removed until it is dropped.
@@ -93,7 +95,20 @@ impl SetAside {
         let mut book: Book = book.unwrap_or_default();
         book.saved = serde_json::to_vec(&book).unwrap_or_default();
         let (data_dir, book) = (data_dir.to_owned(), Mutex::new(book));
-        Self { data_dir, keep, opened: Instant::now(), book, writers: Hold::default() }
+        Self {
+            data_dir,
+            keep,
+            opened: Instant::now(),
+            book,
+            writers: Hold::default(),
+            lacks_blocks: Box::new(|| false),
+        }
+    }
+
+    /// Keeps the set-aside ledgers while `lacks_blocks` says that this site is an archive without all blocks.
+    #[must_use]
+    pub fn keeping_ledgers_while(self, lacks_blocks: impl Fn() -> bool + Send + Sync + 'static) -> Self {
+        Self { lacks_blocks: Box::new(lacks_blocks), ..self }
     }
 
     /// To be held while the site sets something aside: new items do not age meanwhile, and cannot be removed. Does not block.
@@ -153,9 +168,10 @@ impl SetAside {
         // A site that runs only for minutes at a time loses at most half of them.
         let (mut pause, mut due) = (now.saturating_duration_since(self.opened).min(keep / 4), Vec::new());
         for item in self.survey() {
+            let is_kept = self.is_irreplaceable(&item);
             let mut book = self.book.lock();
             let Some(entry) = book.entries.get_mut(&item.id) else { continue };
-            if self.is_unfinished(entry) {
+            if is_kept || self.is_unfinished(entry) {
                 entry.counted = None;
                 continue;
             }
@@ -197,6 +213,12 @@ impl SetAside {
         found.filter(|item| visible(item.owner().as_ref())).ok_or_else(|| not_found(id))
     }
 
+    /// Whether an item may have the only copy of a store's password, or of blocks. It does not age, and only a user removes it.
+    fn is_irreplaceable(&self, item: &Item) -> bool {
+        let has = |name: &str| item.kind == SetAsideKind::Damaged && item.path.join(name).exists();
+        has(BACKUP_BOOK) || has(LEDGER) && (self.data_dir.join(FORGOT).exists() || (self.lacks_blocks)())
+    }
+
     fn is_unfinished(&self, entry: &Entry) -> bool {
         entry.age.is_zero() && self.writers.is_held()
     }
@@ -222,7 +244,10 @@ impl SetAside {
             tenant: owner.and_then(|owner| owner.home.tenant.as_ref()).map(ToString::to_string),
             size_bytes: self.size(item),
             set_aside_ms: item.modified_ms,
-            collected_in_ms: self.keep.map(|keep| millis(keep.saturating_sub(age))),
+            collected_in_ms: self
+                .keep
+                .filter(|_| !self.is_irreplaceable(item))
+                .map(|keep| millis(keep.saturating_sub(age))),
             contents,
         })
     }
@@ -363,6 +388,24 @@ mod tests {
         std::thread::sleep(Duration::from_millis(20));
         put(data.path(), "aside/3/more");
         assert_eq!([left(&aside, now + DAY * 3), left(&aside, now + DAY * 5), left(&aside, now + DAY * 6)], [1, 1, 0]);
+    }
+
+    #[test]
+    fn passwords_are_never_collected_and_a_ledger_ages_only_while_the_site_has_its_blocks() {
+        let (data, now) = (tempfile::tempdir().unwrap(), Instant::now());
+        for file in ["aside/1/ledger/CURRENT", "aside/2/backups.json", "replaced/3/ledger/f"] {
+            put(data.path(), file);
+        }
+        let open = |lacks: bool| SetAside::open(data.path(), Some(DAY)).keeping_ledgers_while(move || lacks);
+        let aside = open(true);
+        assert_eq!([left(&aside, now), left(&aside, now + DAY * 9)], [3, 2]);
+        assert!(aside.list(String::new(), ALL).items.iter().all(|item| item.collected_in_ms.is_none()));
+        put(data.path(), FORGOT);
+        let aside = open(false);
+        assert_eq!([left(&aside, now), left(&aside, now + DAY * 9)], [2, 2]);
+        fs::remove_file(data.path().join(FORGOT)).unwrap();
+        assert_eq!([left(&aside, now + DAY * 20), left(&aside, now + DAY * 21)], [2, 1]);
+        aside.remove("damaged-2", ALL, "root".to_owned()).unwrap();
     }
 
     #[test]

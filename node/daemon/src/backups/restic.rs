@@ -260,6 +260,7 @@ impl<'a> Restic<'a> {
 
     async fn run_in(&self, directory: &Path, arguments: &[&str], progress: Progress<'_>) -> Result<String, Failure> {
         let (mut output, mut messages) = (String::new(), String::new());
+        let _cache = self.context.disk.backup_cache.read().await;
         let ended = async {
             let command = self.command(directory, arguments)?;
             let (mut child, _parent) = spawn(command, self.hostname()).await?;

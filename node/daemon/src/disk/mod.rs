@@ -82,6 +82,10 @@ pub struct DiskKeeper {
     reserve_bytes: u64,
     collector: Collector,
     pub set_aside: SetAside,
+    /// Each run of restic shares this lock, which keeps its cache from being deleted.
+    pub backup_cache: tokio::sync::RwLock<()>,
+    /// Admits one collection of leftovers at a time.
+    collecting: Arc<tokio::sync::Mutex<()>>,
     /// Admits one measurement of all parts at a time.
     measuring: tokio::sync::Mutex<()>,
     shared: Mutex<Shared>,
@@ -128,13 +132,17 @@ impl DiskKeeper {
             None
         });
         let books: Books = books.unwrap_or_default();
+        let retention = Arc::clone(&parts.retention);
         let keeper = Arc::new(Self {
             parts,
             data_dir: config.data_dir.clone(),
             limit: config.guest_disk,
             reserve_bytes: config.ledger_reserve,
             collector: Collector::new(config),
-            set_aside: SetAside::open(&config.data_dir, config.set_aside_keep.map(|it| Duration::from_millis(it.0))),
+            set_aside: SetAside::open(&config.data_dir, config.set_aside_keep.map(|it| Duration::from_millis(it.0)))
+                .keeping_ledgers_while(move || retention.has_duty() && !retention.is_whole()),
+            backup_cache: tokio::sync::RwLock::default(),
+            collecting: Arc::default(),
             measuring: tokio::sync::Mutex::default(),
             saved: Mutex::new(serde_json::to_vec(&books).unwrap_or_default()),
             shared: Mutex::new(Shared { books, ..Shared::default() }),

@@ -85,13 +85,18 @@ impl DiskKeeper {
     }
 
     /// Frees what the site can spare on a full disk: set-aside data that is due, its caches, unneeded images, and prunable blocks.
+    /// Returns at once if an earlier collection still runs.
     pub(super) async fn collect_leftovers(self: &Arc<Self>) {
+        let Ok(turn) = Arc::clone(&self.collecting).try_lock_owned() else { return };
         let this = Arc::clone(self);
         let collection = tokio::spawn(async move {
+            let _turn = turn;
             drop(this.age().await);
             if this.parts.reserve.is_needed() {
                 this.clear_image_cache(true).await;
-                drop(godwit_containers::disk::remove_tree(this.data_dir.join(BACKUP_CACHE)).await);
+                if let Ok(_unused) = this.backup_cache.try_write() {
+                    drop(godwit_containers::disk::remove_tree(this.data_dir.join(BACKUP_CACHE)).await);
+                }
                 this.collect_images(Room::free(this.reserve_bytes)).await;
             }
             if let Some(error) = this.blocking(|keeper| keeper.parts.retention.prune().err()).await {
