@@ -24,8 +24,9 @@ fn a_disk_that_something_else_fills_prunes_a_member_and_not_an_archive() -> Resu
         let fill = "fallocate -l $(($(df -m --output=avail . | tail -1) - 40))M filler";
         node.site().shell(&format!("cd {}; {fill}", node.data()))?;
     }
-    commit_blocks(archive, &guest, 1)?;
     mesh.until("the member has pruned", LONG, |_| {
+        // The member prunes after a block, as far as it has heard of the archive's height.
+        commit_blocks(archive, &guest, 1)?;
         ensure!(base(member)? == OFFERED_EVERY + 1, "it has not");
         Ok(())
     })?;

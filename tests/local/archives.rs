@@ -62,10 +62,16 @@ fn the_history_outlasts_a_lost_seat_a_rebuild_and_the_ledgers_limit() -> Result<
     has_archives(&mesh, first, &["n1", "n2"])?;
     audits(first)?;
 
+    let refusal = first.say(&["backup", "store", "rm", "disk"]).err().context("the archive has removed its store")?;
+    ensure!(format!("{refusal:#}").contains("first blocks"), "{refusal:#}");
+
+    // Another site does not know that the store has blocks.
     second.stop()?;
     second.run_with(vec!["--set".to_owned(), "retain=64".to_owned()]);
     second.start()?;
-    first.say(&["backup", "store", "rm", "disk"])?;
+    mesh.until("the other site removes the store", LONG, |_| second.say(&["backup", "store", "rm", "disk"]))?;
+    mesh.until("the archive misses it", LONG, |_| first.complains("add the backup store `disk` again"))?;
+    run(first.command("grep").args(["-rq", "correct-horse-battery", &format!("{}/aside", first.data())]))?;
     has_archives(&mesh, first, &[])?;
     mesh.until("health fails", LONG, |_| first.complains("the mesh has no archive"))
 }

@@ -68,7 +68,7 @@ pub fn dismiss(node: &Node) -> Result<()> {
 /// When it does not yet.
 pub fn is_replaceable(node: &Node) -> Result<()> {
     let book: serde_json::Value = serde_json::from_str(&shell(node, "test -e other-validators; cat archives.json")?)?;
-    ensure!(book["others"].as_array().is_some_and(|others| !others.is_empty()), "it knows no other archive");
+    ensure!(!book["matched"].is_null(), "it has heard no other archive at its height");
     Ok(())
 }
 

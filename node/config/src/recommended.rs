@@ -33,6 +33,10 @@ pub const RECOMMENDED: &[Recommended] = &[
     better("prefix_guest_labels", "true", "a guest's Pod can join this cluster's Services"),
     better("shutdown_drain_s", "90", "a shutdown stops containers that could move to other sites"),
     better("retain", r#""auto""#, "this site's ledger grows without a bound although it does not vote"),
-    better("ledger_limit_mb", r#""auto""#, "the ledger of a busy mesh fills this host's disk"),
+    better(
+        "ledger_limit_mb",
+        r#""auto""#,
+        "the ledger of a busy mesh fills this host's disk (at an archive, first add a backup store: without one the limit deletes history)",
+    ),
     better("access_whole_state", "false", "any vehicle can read everybody's containers"),
 ];

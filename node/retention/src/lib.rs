@@ -2,7 +2,7 @@
 //!
 //! An archive is a site with the duty to keep every block, on its disk or in a backup store. The duty does not end with a seat.
 //!
-//! Invariant: an archive deletes a block only after a store has it, or after its book names the block as given up.
+//! Invariant: an archive deletes a block only after it has read it back from a store, or after its book names the block as given up.
 //!
 //! This crate is internal, and may change in any release.
 #![allow(missing_docs)] // Many items are public only for the daemon.
@@ -25,10 +25,10 @@ use godwit_config::{Config, LedgerLimit};
 use godwit_ledger::block::Height;
 use godwit_ledger::store::{Pruner, StoreError};
 use godwit_options::clock::now;
-use godwit_protocol::SiteId;
-use parking_lot::Mutex;
+use godwit_protocol::{Millis, SiteId};
+use parking_lot::{Mutex, MutexGuard};
 use plan::Room;
-use segment::{SEGMENT_BYTES, Segments};
+use segment::{SEGMENT_BYTES, Segment, Segments};
 use tracing::{info, warn};
 
 /// The free space that pruning needs for RocksDB's buffers and one rewritten table. A write that fails would stop the ledger.
@@ -37,7 +37,17 @@ const WORKING_ROOM: u64 = 12 << 20;
 /// Blocks beyond `retain` go once they are one in so many, because each pruning rewrites the index of records.
 const BATCH_SHARE: u64 = 8;
 
-/// The waits of an archive for blocks that no connected site has: while all other archives are up, and while one is off.
+/// The blocks that are deleted in one turn, for which the event loop may have to wait.
+const TURN_BLOCKS: u64 = 256;
+
+/// Another archive that lags by at most so many blocks can replace this one. Its reported height is some seconds old.
+const LAG_MAX: u64 = 1024;
+
+/// The ages at which [`ArchiveBook::matched`] is written again, and at which it ends.
+const MATCH_RENEWED: Millis = Millis(6 * 3_600_000);
+const MATCH_KEPT: Millis = Millis(24 * 3_600_000);
+
+/// The waits of an archive for blocks that no connected site has: if each other archive has said that it lacks them, and otherwise.
 const WAIT: Duration = Duration::from_secs(10);
 const WAIT_FOR_ABSENT: Duration = Duration::from_secs(600);
 
@@ -69,7 +79,9 @@ pub struct Retention {
     /// Whether the site has run with a book before, and so knows whether it is an archive.
     knows_its_duty: bool,
     pruner: Pruner,
-    /// Held while blocks are deleted, and while the duty begins.
+    /// Admits one pruning at a time. The event loop never takes it.
+    pruning: Mutex<()>,
+    /// Held while a few blocks are deleted, while the duty begins, and while a snapshot replaces all blocks.
     turn: Mutex<()>,
     known: Mutex<Known>,
 }
@@ -81,9 +93,13 @@ struct Known {
     /// The other archives that are up, and the greatest height that one has reported.
     up: BTreeSet<SiteId>,
     archived: u64,
+    /// The first block on the disk of each other archive that has refused a request.
+    bases: BTreeMap<SiteId, Height>,
+    /// The store for blocks.
+    chosen: Option<String>,
     /// The site is known to have no backup store.
     lacks_store: bool,
-    /// A store has this site's blocks below this height.
+    /// This site has read its blocks below this height back from the chosen store.
     stored_below: u64,
     /// The blocks below this height should leave the disk.
     wanted_below: u64,
@@ -120,6 +136,7 @@ impl Retention {
             expects_archive: config.expect_archive,
             knows_its_duty,
             pruner,
+            pruning: Mutex::new(()),
             turn: Mutex::new(()),
             known: Mutex::new(Known { has_duty, book, ..Known::default() }),
         }
@@ -166,27 +183,46 @@ impl Retention {
         let mut others = known.book.others.clone();
         others.retain(|site| members.get(site).map_or(!is_complete, |heard| !matches!(heard, Heard::NoArchive)));
         known.up.clear();
-        let mut archived: Option<u64> = None;
+        let (mut archived, mut served): (Option<u64>, Option<Height>) = (None, None);
         for (site, heard) in members {
             if let Heard::Archive(height) = heard {
                 others.insert(site);
                 known.up.insert(site);
                 archived = archived.max(Some(height.unwrap_or_else(|| self.pruner.tip().unwrap_or_default()).0));
+                // A follower serves no blocks.
+                served = served.max(height);
             }
         }
-        known.archived = archived.unwrap_or(known.archived);
-        if others != known.book.others {
-            known.book.others = others;
+        known.archived = archived.unwrap_or(if others.is_empty() { 0 } else { known.archived });
+        let (now, before) = (now(), known.book.matched);
+        let within = |age: Millis| before.filter(|at| now.0.abs_diff(at.0) < age.0);
+        let is_level = |height: &Height| self.pruner.tip().is_ok_and(|tip| tip.0.saturating_sub(height.0) <= LAG_MAX);
+        let matched = if known.has_duty && !others.is_empty() {
+            within(MATCH_RENEWED).or_else(|| served.filter(is_level).map(|_| now)).or_else(|| within(MATCH_KEPT))
+        } else {
+            None
+        };
+        if others != known.book.others || matched != before {
+            (known.book.others, known.book.matched) = (others, matched);
             if let Err(error) = known.book.write(&self.data) {
                 warn!(%error, "cannot store the mesh's archives");
             }
         }
     }
 
-    /// For how long this site waits for blocks that no connected site has, before it takes a snapshot. None is for ever.
-    pub fn patience(&self) -> Option<Duration> {
+    /// Learns from a site's answer that its disk has no block below `base`.
+    pub fn hear_base(&self, site: SiteId, base: Height) {
+        let mut known = self.known.lock();
+        if known.book.others.contains(&site) {
+            known.bases.insert(site, base);
+        }
+    }
+
+    /// For how long this site at `height` waits for blocks that no connected site has, before it takes a snapshot. None is for ever.
+    pub fn patience(&self, height: Height) -> Option<Duration> {
         let known = self.known.lock();
-        self.retain.map(|_| if known.book.others.is_subset(&known.up) { WAIT } else { WAIT_FOR_ABSENT })
+        let lacks_them = |site: &SiteId| known.bases.get(site).is_some_and(|base| *base > height.next());
+        self.retain.map(|_| if known.book.others.iter().all(lacks_them) { WAIT } else { WAIT_FOR_ABSENT })
     }
 
     /// Runs `adopt`, which replaces all blocks with the snapshot of a height. An archive first names what it skips, and sets its
@@ -196,7 +232,7 @@ impl Retention {
         if self.has_duty() {
             let mut why = "no connected site had the blocks that it had missed".to_owned();
             match self.set_aside() {
-                Ok(Some(copy)) => why += &format!("; it moved its earlier blocks to {}", copy.display()),
+                Ok(Some(copy)) => why += &format!("; it keeps its earlier blocks in {}", copy.display()),
                 Ok(None) => {}
                 Err(error) => warn!(?error, "cannot set this archive's blocks aside"),
             }
@@ -251,48 +287,79 @@ impl Retention {
     /// Deletes the blocks that `retain`, the limit or a short disk call for, and frees their space. Blocks the thread, and does not
     /// need the event loop.
     pub fn prune(&self) -> Result<(), Error> {
-        let _turn = self.turn.lock();
-        let (room, base, tip) = (self.room()?, self.pruner.base().0, self.pruner.tip()?.0);
+        let _only = self.pruning.lock();
+        self.prune_in(|| self.room())
+    }
+
+    fn prune_in(&self, measure: impl Fn() -> io::Result<Room>) -> Result<(), Error> {
+        let (room, base, tip) = (measure()?, self.pruner.base().0, self.pruner.tip()?.0);
         let needed = self.pruner.first_needed()?.0;
         let below = |room: Room, bytes| (base + room.blocks_in(bytes, (tip + 1).saturating_sub(base))).min(needed);
-        let wanted = below(room, room.excess());
-        let (has_duty, stored, has_store, short_from) = {
+        let (over, short) = (below(room, room.excess()), below(room, room.shortage()));
+        let (has_duty, mut end, has_store, short_from) = {
             let mut known = self.known.lock();
             known.short_from =
                 room.is_short().then(|| known.short_from.map_or(room.size, |before| before.min(room.size)));
-            known.wanted_below = wanted;
-            if base <= known.first_unstored() && known.book.given_up.take().is_some() {
+            known.wanted_below = over.max(short);
+            if self.pruner.base().0 <= known.first_unstored()
+                && (known.book.given_up.is_some() || known.book.removed_store.is_some())
+            {
+                (known.book.given_up, known.book.removed_store) = (None, None);
                 known.book.write(&self.data)?;
             }
-            (known.has_duty, known.stored_below, !known.lacks_store, known.short_from)
+            let end = if known.has_duty {
+                known.wanted_below.min(known.stored_below)
+            } else {
+                let is_unwanted = !self.expects_archive && known.book.others.is_empty();
+                let short = if is_unwanted { short } else { short.min(known.archived.saturating_add(1)) };
+                over.max(short).max(self.beyond_retained(&known, base, tip, needed))
+            };
+            (known.has_duty, end, !known.lacks_store, known.short_from)
         };
         if needed <= base || room.free < WORKING_ROOM {
             return Ok(());
         }
-        let mut end = if has_duty { wanted.min(stored) } else { wanted.max(self.beyond_retained(base, tip, needed)) };
-        if has_duty && end <= base && room.sacrifice(has_store, short_from).is_some() {
+        if end <= base && room.sacrifice(has_store, short_from).is_some() {
             // RocksDB's write-ahead log must not cost history.
             self.pruner.flush()?;
-            let room = self.room()?;
+            let room = measure()?;
             if let Some((bytes, why)) = room.sacrifice(has_store, short_from) {
                 end = below(room, bytes);
-                self.give_up(end - 1, why.to_owned())?;
+                if has_duty {
+                    self.give_up(end - 1, why.to_owned())?;
+                }
             }
         }
         if end > base {
             self.pruner.flush()?;
-            self.pruner.delete_below(Height(end))?;
+            self.delete(base, end, has_duty)?;
             self.pruner.compact(room.free / 2)?;
-            info!(base = end, bytes = self.size(), "pruned the ledger");
+            info!(base = self.pruner.base().0, bytes = self.size(), "pruned the ledger");
         }
         Ok(())
     }
 
-    /// The height below which `retain` keeps nothing. Within its limit in bytes, a site also keeps what no archive has yet.
-    fn beyond_retained(&self, base: u64, tip: u64, needed: u64) -> u64 {
-        let (retain, known) = (self.retain.unwrap_or(u64::MAX), self.known.lock());
+    /// Deletes the blocks from `base` on and below `end` in turns, unless the duty has begun since the decision.
+    fn delete(&self, mut base: u64, end: u64, had_duty: bool) -> Result<(), StoreError> {
+        while base < end {
+            let turn = self.turn.lock();
+            if self.has_duty() != had_duty {
+                break;
+            }
+            base = end.min(base + TURN_BLOCKS);
+            self.pruner.delete_below(Height(base))?;
+            MutexGuard::unlock_fair(turn);
+        }
+        Ok(())
+    }
+
+    /// The height below which `retain` keeps nothing. A site with a limit in bytes also keeps what no archive has yet, and so does
+    /// one with "auto" that has the first block: after an upgrade its copy may be the only one.
+    fn beyond_retained(&self, known: &Known, base: u64, tip: u64, needed: u64) -> u64 {
+        let retain = self.retain.unwrap_or(u64::MAX);
         let mut end = (tip.saturating_sub(retain) + 1).min(needed);
-        if self.limit != LedgerLimit::None && !known.book.others.is_empty() {
+        let may_be_last = self.is_auto && self.expects_archive && base == 1;
+        if may_be_last || self.limit != LedgerLimit::None && !known.book.others.is_empty() {
             end = end.min(known.archived.saturating_add(1));
         }
         if end > base.saturating_add(retain / BATCH_SHARE) { end } else { base }
@@ -305,14 +372,16 @@ impl Retention {
     pub fn choose_store<'a>(&self, names: &[&'a str]) -> io::Result<Option<&'a str>> {
         let mut known = self.known.lock();
         known.lacks_store = names.is_empty();
-        let used = known.book.stored.as_ref().map(|(name, _)| name.clone());
+        let stored = known.book.stored.as_ref().map(|(name, _)| name.clone());
         let named = |wanted: &str| names.iter().copied().find(|name| *name == wanted);
-        let chosen = used.as_deref().and_then(named).or_else(|| named("ledger")).or(names.first().copied());
-        if chosen.is_none() || used.is_some() && chosen != used.as_deref() {
-            known.stored_below = 0;
-            if known.book.stored.take().is_some() {
-                known.book.write(&self.data)?;
-            }
+        let used = [&stored, &known.book.removed_store].into_iter().flatten().find_map(|name| named(name));
+        let chosen = used.or_else(|| named("ledger")).or(names.first().copied());
+        if chosen != known.chosen.as_deref() {
+            (known.chosen, known.stored_below) = (chosen.map(str::to_owned), 0);
+        }
+        if stored.is_some() && chosen != stored.as_deref() {
+            (known.book.stored, known.book.removed_store) = (None, stored);
+            known.book.write(&self.data)?;
         }
         Ok(chosen)
     }
@@ -328,27 +397,50 @@ impl Retention {
         known.has_duty && known.wanted_below > known.stored_below.max(self.pruner.base().0)
     }
 
-    /// Learns what a store has.
+    /// Learns what the chosen store lists.
     pub fn note_stored(&self, store: &str, segments: &Segments) -> io::Result<()> {
         let mut known = self.known.lock();
+        if known.chosen.as_deref() != Some(store) {
+            return Ok(());
+        }
         let stored = Some((store.to_owned(), segments.first_missing(1) - 1)).filter(|(_, last)| *last > 0);
         if stored != known.book.stored {
             let book = ArchiveBook { stored, ..known.book.clone() };
             book.write(&self.data)?;
             known.book = book;
         }
-        known.stored_below = segments.first_missing(self.pruner.base().0);
+        known.stored_below = known.stored_below.min(segments.first_missing(self.pruner.base().0));
+        Ok(())
+    }
+
+    /// The first block on the disk that has not been read back from the store.
+    pub fn first_unread(&self) -> u64 {
+        self.known.lock().stored_below.max(self.pruner.base().0)
+    }
+
+    /// Checks the restored segment that has [`Self::first_unread`]. Its blocks may then leave the disk. Blocks the thread.
+    pub fn read_back(&self, store: &str, segment: &Segment, directory: &Path) -> io::Result<()> {
+        segment::check(directory, self.first_unread(), segment.last)?;
+        let mut known = self.known.lock();
+        if known.chosen.as_deref() == Some(store) {
+            known.stored_below = segment.last.saturating_add(1);
+        }
         Ok(())
     }
 
     /// Writes the oldest blocks that the store lacks into a directory, and returns the first and last height. Blocks the thread.
     pub fn write_segment(&self, directory: &Path) -> Result<(u64, u64), Error> {
         let store = self.pruner.reader().ok_or_else(|| io::Error::other("the site is stopping"))?;
-        let first = self.known.lock().stored_below.max(self.pruner.base().0);
+        let first = self.first_unread();
         let end = self.pruner.first_needed()?.0.max(first + 1);
         // restic needs as much again for its temporary files.
         let bytes = (self.room()?.free / 4).clamp(1, SEGMENT_BYTES);
         Ok((first, segment::write(&store, first, end, bytes, directory)?))
+    }
+
+    /// The store whose removal would cost this site the mesh's first blocks.
+    pub fn needed_store(&self) -> Option<String> {
+        self.store_of(Height(1))
     }
 
     /// The store that has a block which is no longer on the disk.

@@ -24,13 +24,17 @@ impl Room {
         self.free < SPARE
     }
 
-    /// The bytes that should go if no history is lost by that. It is more than necessary, so that pruning is rare.
+    /// The bytes that go for the limit's sake. It is more than necessary, so that pruning is rare.
     pub fn excess(self) -> u64 {
-        let over = self.limit.filter(|limit| self.size > limit / 8 * 7).map_or(0, |limit| self.size - limit / 4 * 3);
-        over.max(if self.is_short() { 2 * SPARE - self.free } else { 0 })
+        self.limit.filter(|limit| self.size > limit / 8 * 7).map_or(0, |limit| self.size - limit / 4 * 3)
     }
 
-    /// The bytes that an archive gives up, and the reason. `short_from` was its size when the disk became short.
+    /// The bytes that go for a short disk's sake, if no history is lost by that. Without a limit only `retain` deletes blocks.
+    pub const fn shortage(self) -> u64 {
+        if self.is_short() && self.limit.is_some() { 2 * SPARE - self.free } else { 0 }
+    }
+
+    /// The bytes that a site gives up although no other copy is known, and the reason. `short_from` was its size when the disk became short.
     pub fn sacrifice(self, has_store: bool, short_from: Option<u64>) -> Option<(u64, &'static str)> {
         let limit = self.limit?;
         if self.free < FULL && short_from.is_some_and(|before| self.size >= before + OWN_GROWTH) {
@@ -61,10 +65,10 @@ mod tests {
     }
 
     #[test]
-    fn blocks_go_before_the_limit_is_reached_and_when_the_disk_is_short() {
-        let excess = [room(700, 9000), room(701, 9000), room(100, 200)].map(|room| room.excess() >> 20);
-        assert_eq!(excess, [0, 101, 312]);
-        assert_eq!(Room { limit: None, ..room(5000, 9000) }.excess(), 0);
+    fn blocks_go_before_the_limit_is_reached_and_on_a_short_disk_but_never_without_a_limit() {
+        let going = |room: Room| (room.excess() >> 20, room.shortage() >> 20);
+        assert_eq!([room(700, 9000), room(701, 9000), room(100, 200)].map(going), [(0, 0), (101, 0), (0, 312)]);
+        assert_eq!(going(Room { limit: None, ..room(5000, 20) }), (0, 0));
     }
 
     #[test]

@@ -60,18 +60,21 @@ impl Retention {
                 Some(given_up) => format!("this archive has given up {range}: {}", given_up.why),
                 None => format!("this archive lacks {range}"),
             };
-            let remedy = "if another archive has them, add its backup store here, or run `godwit rebuild`. \
-                          To end this site's duty as an archive, set `retain` to a number";
-            notes.push(problem(what, remedy));
+            let cure = match &known.book.removed_store {
+                Some(name) => format!("add the backup store `{name}` again; `godwit aside list` has its password"),
+                None => "if another archive has them, add its backup store here, or run `godwit rebuild`".to_owned(),
+            };
+            let remedy = format!("{cure}. To end this site's duty as an archive, set `retain` to a number");
+            notes.push(problem(what, &remedy));
         }
-        if let Some(room) = room.filter(|room| room.is_filling() && known.lacks_store) {
+        if let Some(room) = room.filter(|room| room.is_filling() && (known.lacks_store || room.limit.is_none())) {
             let mut what =
                 format!("the ledger uses {} MB of its disk, and {} MB are free", room.size >> 20, room.free >> 20);
             if let Some(limit) = room.limit {
                 what += &format!("; at {} MB, or on a full disk, this archive gives up its oldest blocks", limit >> 20);
             }
-            let remedy = "add a store for old blocks with `godwit backup store add`, or give the ledger more room \
-                          (`ledger_limit_mb`, docs/catching-up.md)";
+            let remedy = "give the ledger more room, or add a store with `godwit backup store add`: old blocks go there \
+                          at `ledger_limit_mb` (docs/catching-up.md)";
             notes.push(problem(what, remedy));
         }
         notes

@@ -98,6 +98,19 @@ pub fn read(directory: &Path, from: u64, most: usize) -> io::Result<Vec<Vec<u8>>
     Some(wanted.map(|(block, _)| block).collect::<Vec<_>>()).filter(|blocks| !blocks.is_empty()).ok_or_else(lacks)
 }
 
+/// Checks that a restored segment has each block from `from` to `last`. restic has verified the files' contents.
+pub(crate) fn check(directory: &Path, mut from: u64, last: u64) -> io::Result<()> {
+    while from <= last {
+        for block in read(directory, from, usize::MAX)? {
+            if decode::<Committed>(&block).ok().map(|it| it.block.header.height.0) != Some(from) {
+                return Err(io::Error::other(format!("the store's segment has a damaged block {from}")));
+            }
+            from += 1;
+        }
+    }
+    Ok(())
+}
+
 #[cfg(test)]
 pub(crate) fn listed(ranges: &[(u64, u64)]) -> Segments {
     let snapshot = |&(first, last): &(u64, u64)| {

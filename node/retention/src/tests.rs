@@ -106,11 +106,17 @@ fn an_archive_deletes_only_what_its_store_has_and_the_two_verify_from_the_genesi
 
     let segment = tempfile::tempdir().unwrap();
     let range = retention.write_segment(segment.path()).unwrap();
-    retention.note_stored("ledger", &segment::listed(&[(1, 500)])).unwrap();
-    retention.prune().unwrap();
-    assert_eq!(archive.store.base(), Height(501));
-    retention.note_stored("ledger", &segment::listed(&[range])).unwrap();
-    retention.prune().unwrap();
+    let prunes_with = |range: (u64, u64)| {
+        let listed = segment::listed(&[range]);
+        retention.note_stored("ledger", &listed).unwrap();
+        let read = retention.read_back("ledger", listed.find(1).unwrap(), segment.path());
+        retention.prune().unwrap();
+        (read.is_ok(), archive.store.base())
+    };
+    assert_eq!(prunes_with((1, range.1 + 1)), (false, Height(1)), "a segment that lacks a block of its tag");
+    assert_eq!(retention.needed_store(), None);
+    assert_eq!(prunes_with((1, 500)), (true, Height(501)));
+    assert!(prunes_with(range).0 && retention.needed_store().as_deref() == Some("ledger"));
     assert!(retention.size() <= 1 << 20 && archive.start("").is_whole());
     assert_eq!(notes(&retention), "");
 
@@ -124,6 +130,12 @@ fn an_archive_deletes_only_what_its_store_has_and_the_two_verify_from_the_genesi
 
     assert_eq!(retention.choose_store(&[]).unwrap(), None);
     assert!(!retention.is_whole() && notes(&retention).contains("lacks the blocks 1 to"));
+    let retention = archive.start("");
+    assert_eq!(retention.choose_store(&["disk"]).unwrap(), Some("disk"));
+    assert!(retention.notes()[0].remedy.as_ref().unwrap().contains("add the backup store `ledger` again"));
+    assert_eq!(retention.choose_store(&["disk", "ledger"]).unwrap(), Some("ledger"));
+    retention.note_stored("ledger", &segment::listed(&[range])).unwrap();
+    assert!(retention.is_whole());
 }
 
 #[test]
@@ -140,6 +152,89 @@ fn an_archive_without_a_store_warns_and_then_names_what_it_gives_up() {
     assert!(!prunes(1).is_whole());
     let named = format!("has given up the blocks 1 to {}: its ledger had reached", archive.store.base().0 - 1);
     assert!(notes(&prunes(0)).contains(&named));
+}
+
+fn hear_archive(retention: &Retention, height: Option<u64>) {
+    retention.hear([(site(1), Heard::Archive(height.map(Height)))].into_iter(), true);
+}
+
+#[test]
+fn a_site_with_auto_keeps_the_first_block_until_an_archive_has_it() {
+    let member = Site::with_blocks(1);
+    let end = |retention: &Retention, base| retention.beyond_retained(&retention.known.lock(), base, 300_000, 299_000);
+    let upgraded = member.start("retain = 'auto'");
+    assert_eq!([end(&upgraded, 1), end(&upgraded, 2)], [1, 200_001]);
+    for released in ["retain = 100000", "retain = 'auto'\nexpect_archive = false"] {
+        assert_eq!(end(&member.start(released), 1), 200_001);
+    }
+    for (archived, expected) in [(10, 1), (300_000, 200_001)] {
+        hear_archive(&upgraded, Some(archived));
+        assert_eq!(end(&upgraded, 1), expected);
+    }
+    upgraded.hear(std::iter::empty(), true);
+    assert_eq!(end(&upgraded, 1), 1, "the archive has left");
+}
+
+#[test]
+fn a_short_disk_costs_a_member_only_what_an_archive_has_unless_its_ledger_fills_it() {
+    let member = Site::with_blocks(OFFERED_EVERY + 100);
+    let prunes = |retention: &Retention, size_mb: u64| {
+        let room = |room| Room { size: size_mb << 20, free: 40 << 20, ..room };
+        retention.prune_in(|| retention.room().map(room)).unwrap();
+        member.store.base().0
+    };
+    let released = member.start("retain = 100000");
+    hear_archive(&released, Some(OFFERED_EVERY));
+    assert_eq!([prunes(&released, 10), prunes(&released, 50)], [1, 1]);
+    let limited = member.start("retain = 100000\nledger_limit_mb = 1000");
+    assert_eq!(prunes(&limited, 10), 1, "the archive is off");
+    hear_archive(&limited, Some(20));
+    assert_eq!([prunes(&limited, 10), prunes(&limited, 50)], [21, OFFERED_EVERY + 1]);
+
+    let archive = Site::with_blocks(OFFERED_EVERY + 100);
+    for (settings, moves_blocks) in [("", false), ("ledger_limit_mb = 1000", true)] {
+        let retention = archive.start(settings);
+        prunes(&retention, 10);
+        assert_eq!(retention.wants_store(), moves_blocks);
+    }
+}
+
+#[test]
+fn an_archive_waits_long_unless_each_other_one_has_said_that_it_lacks_the_blocks() {
+    let archive = Site::with_blocks(1);
+    let retention = archive.start("retain = 'auto'");
+    assert_eq!(retention.patience(Height(1)), Some(WAIT));
+    hear_archive(&retention, Some(9000));
+    assert_eq!(retention.patience(Height(1)), Some(WAIT_FOR_ABSENT));
+    retention.hear_base(site(1), Height(500));
+    assert_eq!([498, 499].map(|own| retention.patience(Height(own))), [Some(WAIT), Some(WAIT_FOR_ABSENT)]);
+    assert_eq!(archive.start("").patience(Height(1)), None);
+}
+
+#[test]
+fn the_duty_begins_during_a_pruning_and_ends_it() {
+    let validator = Site::with_blocks(OFFERED_EVERY + 100);
+    let retention = validator.start("retain = 'auto'");
+    let _pruning = retention.pruning.lock();
+    assert!(retention.take_seat(false));
+    retention.delete(1, OFFERED_EVERY, false).unwrap();
+    assert_eq!(validator.store.base(), Height(1));
+    retention.skip_to(Height(5000), || ());
+}
+
+#[test]
+fn an_archive_is_the_last_unless_another_has_served_about_its_height_within_a_day() {
+    let own = Site::with_blocks(LAG_MAX + 100);
+    let (retention, is_last) = (own.start(""), || archive::is_last(own.data.path(), true));
+    for (height, expected) in [(None, true), (Some(10), true), (Some(100), false)] {
+        hear_archive(&retention, height);
+        assert_eq!(is_last(), expected, "{height:?}");
+    }
+    for (silence, expected) in [(MATCH_RENEWED, false), (MATCH_KEPT, true)] {
+        retention.known.lock().book.matched = Some(godwit_protocol::Time(now().0 - silence.0));
+        retention.hear([(site(1), Heard::Nothing)].into_iter(), true);
+        assert_eq!(is_last(), expected);
+    }
 }
 
 #[test]

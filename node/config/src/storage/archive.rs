@@ -19,8 +19,12 @@ use super::layout::{ARCHIVE, ARCHIVE_BOOK};
 pub struct ArchiveBook {
     /// The other members whose last announcement said that they are archives, however long ago.
     pub others: BTreeSet<SiteId>,
+    /// When another archive last served about this one's height. The running site clears it after a day.
+    pub matched: Option<Time>,
     /// The backup store that has the first blocks without a gap, and the last of them.
     pub stored: Option<(String, u64)>,
+    /// The store that had the first blocks when it was removed.
+    pub removed_store: Option<String>,
     /// The blocks that this archive has deleted or skipped although no store had them.
     pub given_up: Option<GivenUp>,
 }
@@ -66,7 +70,7 @@ pub fn mark(data: &Path, is_archive: bool) -> io::Result<()> {
 /// setting `retain` is "all" or "auto".
 pub fn is_last(data: &Path, may_be_archive: bool) -> bool {
     match ArchiveBook::read(data) {
-        Ok(Some(book)) => is_marked(data) && book.others.is_empty() && book.given_up.is_none(),
+        Ok(Some(book)) => is_marked(data) && book.matched.is_none(),
         Ok(None) => may_be_archive,
         Err(_) => is_marked(data),
     }
@@ -77,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_archive_is_the_last_until_it_knows_another() {
+    fn an_archive_is_the_last_until_another_has_matched_it() {
         let dir = tempfile::tempdir().unwrap();
         let data = dir.path();
         assert_eq!([true, false].map(|may| is_last(data, may)), [true, false], "an earlier release's directory");
@@ -86,6 +90,8 @@ mod tests {
         mark(data, true).unwrap();
         assert!(is_last(data, true));
         ArchiveBook { others: [SiteId([1; 32])].into(), ..ArchiveBook::default() }.write(data).unwrap();
+        assert!(is_last(data, true), "the other may be dead, or far behind");
+        ArchiveBook { matched: Some(Time(1)), ..ArchiveBook::default() }.write(data).unwrap();
         assert!(!is_last(data, true));
         std::fs::write(data.join(ARCHIVE_BOOK), "garbage").unwrap();
         assert!(is_last(data, true));

@@ -1,5 +1,7 @@
 //! Puts an archive's old blocks into a store, and reads them back for audits.
 
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -9,6 +11,7 @@ use godwit_retention::segment::{self, Segment, Segments};
 
 use super::create::upload;
 use super::download::restore;
+use super::location::Location;
 use super::restic::Restic;
 use super::{Backups, Scratch, blocking, local};
 use crate::keeper::{Next, Outcome, Retry, changes};
@@ -42,8 +45,16 @@ impl Backups {
 
     /// Prunes the ledger, and returns the store for its blocks.
     async fn prune_blocks(&self) -> Result<Option<BackupStore>, ApiProblem> {
-        let (retention, stores) = (Arc::clone(&self.context.retention), self.stores());
+        let (retention, mut stores) = (Arc::clone(&self.context.retention), self.stores());
+        let data = self.context.config.data_dir.clone();
         blocking(move || {
+            if retention.has_duty() && stores.len() > 1 {
+                // A store on the ledger's own disk is the last choice.
+                let device = |path: &Path| path.metadata().ok().map(|it| it.dev());
+                stores.sort_by_cached_key(
+                    |it| matches!(Location::of(it), Ok(Location::Directory(path)) if device(path) == device(&data)),
+                );
+            }
             let names: Vec<_> = stores.iter().map(|store| store.name.as_str()).collect();
             let chosen = retention.choose_store(&names).map_err(|error| ApiProblem::failed(&error))?;
             retention.prune().map_err(|error| ApiProblem::failed(&error))?;
@@ -76,7 +87,8 @@ impl Backups {
         let (retention, site) = (&self.context.retention, self.context.name_of(&self.context.me));
         while let Some(store) = self.prune_blocks().await? {
             let (restic, mut writer) = (Restic::new(self, &store)?, self.writer(&store.name).await);
-            retention.note_stored(&store.name, &self.segments(&restic).await?).map_err(local)?;
+            let segments = self.segments(&restic).await?;
+            retention.note_stored(&store.name, &segments).map_err(local)?;
             self.prune_blocks().await?;
             if !retention.wants_store() {
                 break;
@@ -84,6 +96,13 @@ impl Backups {
             writer.clean_up(&restic).await?;
             let scratch = Scratch::new(&self.context)?;
             let (source, directory) = (Arc::clone(retention), scratch.0.clone());
+            if let Some(segment) = segments.find(retention.first_unread()).cloned() {
+                Box::pin(restore(&restic, &segment.id, &scratch.0)).await?;
+                let (name, remedy) = (store.name.clone(), format!("run `restic forget {}`", segment.id));
+                let read = move || source.read_back(&name, &segment, &directory);
+                blocking(move || read().map_err(|error| ApiProblem::failed(&error).remedy(remedy))).await?;
+                continue;
+            }
             let write = move || source.write_segment(&directory).map_err(|error| ApiProblem::failed(&error));
             let (first, last) = blocking(write).await?;
             writer.is_clean = false;

@@ -7,7 +7,8 @@
 //! Invariant: sender and addressee each check the other's mandate in their own ledger.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -67,13 +68,18 @@ impl BookFile {
                 .is_none_or(|(its, own)| KeyReplacement::follow(&context.operator.replaced, its) == own)
         };
         let stored = json::read(&path).ok().map(Option::unwrap_or_default).filter(is_ours).unwrap_or_else(|| {
-            let aside = context.config.data_dir.join(ASIDE).join(now().0.to_string());
-            warn!(directory = %aside.display(), "the list of backup stores is damaged or another operator's, and is set aside");
-            let _ = std::fs::create_dir_all(&aside).and_then(|()| std::fs::rename(&path, aside.join(BACKUP_BOOK)));
+            let moved = aside_path(&context.config.data_dir).and_then(|to| std::fs::rename(&path, &to).map(|()| to));
+            warn!(?moved, "the list of backup stores is damaged or another operator's, and is set aside");
             Stored::default()
         });
         (Self { path, operator: own.or(stored.operator) }, stored.book)
     }
+}
+
+/// Creates a directory of set-aside data, and returns the path for a book in it. Only a user removes such an item.
+fn aside_path(data: &Path) -> std::io::Result<PathBuf> {
+    let aside = data.join(ASIDE).join(now().0.to_string());
+    std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&aside).map(|()| aside.join(BACKUP_BOOK))
 }
 
 impl Backups {
@@ -82,6 +88,16 @@ impl Backups {
         let (file, state) = (self.file.lock().await, self.context.ledger.borrow().clone());
         let mut book = self.book.lock().clone();
         edit(&mut book);
+        let is_removed = |name: &String| book.stores.get(name).is_none_or(|(_, store)| store.is_none());
+        if let Some(name) =
+            self.context.retention.needed_store().filter(|it| is_removed(it) && self.store(Some(it)).is_ok())
+        {
+            // Any site of the operator can remove the store, and no other file may have its password.
+            let link = |to: PathBuf| std::fs::hard_link(&file.path, &to).map(|()| to);
+            let kept =
+                aside_path(&self.context.config.data_dir).and_then(link).map_err(|error| ApiProblem::failed(&error))?;
+            warn!(store = name, kept = %kept.display(), "the store with the first blocks is removed: its password is set aside");
+        }
         book.records.retain(|id, record| state.container(id).is_some() || now().since(record.changed) < UNKNOWN_KEPT);
         book.checks.retain(|name, _| book.stores.get(name).is_some_and(|(_, store)| store.is_some()));
         book.pins.retain(|_, at| now().0.abs_diff(at.0) < PIN.0.saturating_mul(2));

@@ -132,6 +132,15 @@ impl Backups {
             )
             .remedy("first run `godwit update` with another `--backup-store`, or with `--backup-every off`"));
         }
+        if self.context.config.expect_archive && self.context.retention.needed_store().as_deref() == Some(name) {
+            return Err(ApiProblem::new(
+                Kind::Conflict,
+                "the store has the ledger's first blocks, which have left this disk",
+            )
+            .remedy(
+                "keep the store. If it is lost, or the history is not needed, first set `expect_archive = false` here",
+            ));
+        }
         self.change(|book| book.set_store(name, None, now())).await
     }
 }

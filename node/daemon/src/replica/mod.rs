@@ -266,9 +266,16 @@ impl Ledger {
         self.unverified.is_some() && self.retention.is_whole() && self.replica.has_its_past()
     }
 
+    fn patience(&self) -> Option<std::time::Duration> {
+        self.retention.patience(self.committed().height())
+    }
+
     pub fn step(&mut self, now: Time, input: Input) -> Vec<Effect> {
+        if let Input::Message { from, message: LedgerMessage::Pruned { base } } = &input {
+            self.retention.hear_base(*from, *base);
+        }
         self.lacks_since = self.replica.lacks_archive().then(|| self.lacks_since.unwrap_or_else(Instant::now));
-        if self.lacks_since.is_some_and(|since| self.retention.patience().is_some_and(|wait| since.elapsed() > wait)) {
+        if self.lacks_since.is_some_and(|since| self.patience().is_some_and(|wait| since.elapsed() > wait)) {
             info!("no connected site has the old blocks: fetching a snapshot");
             self.replica.give_up_archive();
         }
@@ -343,8 +350,7 @@ impl Ledger {
             sites.extend(&self.introducers);
         }
         // An archive without a seat need not be a neighbour, and only archives have old blocks.
-        if let Some(sites) = sites.as_mut().filter(|_| self.retention.has_duty() && self.retention.patience().is_some())
-        {
+        if let Some(sites) = sites.as_mut().filter(|_| self.retention.has_duty() && self.patience().is_some()) {
             let serves = |site: &SiteId| self.state().member(site).is_some_and(|it| it.role != Role::Observer);
             sites.extend(self.retention.others().into_iter().filter(serves).take(ARCHIVES_KEPT));
         }
@@ -478,13 +484,13 @@ impl Ledger {
             Effect::KeepChunk { index, bytes } => self.store.keep_chunk(index, &bytes)?,
             Effect::DropDownload => self.store.drop_download()?,
             Effect::ServeBlocks { to, from, most } => {
-                // The peer then asks another site for the unreadable block.
-                let answer = self.integrity.tolerate(self.store.answer(from, most));
-                post(
-                    net,
-                    &[to],
-                    &answer.unwrap_or_else(|| LedgerMessage::Pruned { base: from.max(Height(1)).next() }),
-                )?;
+                // The peer asks another site for a rotten block. After any other failure it gets no answer, and asks again.
+                let read = self.store.answer(from, most);
+                let rotten = read.as_ref().is_err_and(StoreError::is_loss);
+                let pruned = rotten.then(|| LedgerMessage::Pruned { base: from.max(Height(1)).next() });
+                if let Some(answer) = self.integrity.tolerate(read).or(pruned) {
+                    post(net, &[to], &answer)?;
+                }
             }
             Effect::ServeSnapshot { to, trusted } => {
                 let offer = self.integrity.tolerate(self.store.offer(trusted)).flatten();
