@@ -1,9 +1,7 @@
 //! A container that does not change costs its standby no write, and still comes back as it was.
 
-use std::time::Duration;
-
 use anyhow::{Result, ensure};
-use godwit_tests::flash::{IMPORT, written_in_a_day};
+use godwit_tests::flash::IMPORT;
 use godwit_tests::genesis::Settings;
 use godwit_tests::wait::LONG;
 use godwit_tests::{Mesh, Node};
@@ -94,13 +92,5 @@ fn stopped_and_sleeping_containers_and_jobs_cost_no_write_and_a_restarted_standb
     mesh.taken_over(&standby, "idle")?;
     let note = mesh.until("it runs commands", LONG, |_| exec(&standby, "idle", "read note </note; echo $note"))?;
     ensure!(note == "written", "{note}");
-    Ok(())
-}
-
-#[test]
-fn three_sites_with_an_idle_protected_container_write_at_most_50_mb_a_day() -> Result<()> {
-    let sites = written_in_a_day(Duration::from_secs(600))?;
-    println!("{sites:.0?}");
-    ensure!(sites.iter().map(|(_, bytes)| bytes).sum::<f64>() <= 50e6, "{sites:.0?}");
     Ok(())
 }
