@@ -266,7 +266,7 @@ impl Ledger {
         self.unverified.is_some() && self.retention.is_whole() && self.replica.has_its_past()
     }
 
-    fn patience(&self) -> Option<std::time::Duration> {
+    fn patience(&self) -> Option<Duration> {
         self.retention.patience(self.committed().height())
     }
 
