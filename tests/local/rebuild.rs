@@ -94,8 +94,11 @@ fn a_site_does_not_act_on_the_genesis_when_the_founder_is_rebuilt_too() -> Resul
         ensure!(done, "{said}");
         node.start()?;
     }
-    let status = mesh.until("the rebuilt sites see each other", LONG, |mesh| mesh.agree(lost))?;
-    ensure!(status.height == 0, "{status:?}");
+    mesh.until("the second site sees the founder", LONG, |_| {
+        let status = lost[1].status()?;
+        ensure!(status.height == 0 && status.peers == 1, "{status:?}");
+        Ok(())
+    })?;
     // Nothing shows that the founder's height has arrived, so the site is watched for a while.
     for _ in 0..20 {
         lost[1].complains(ASLEEP).context("the site acts on the genesis")?;

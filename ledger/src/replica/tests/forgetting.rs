@@ -145,20 +145,24 @@ fn validators_that_may_have_lost_their_ledgers_too_confirm_neither_the_genesis_n
     let mut mesh = Mesh::new();
     let lost = |mesh: &Mesh, further: Option<u8>| {
         let mut replica = started(mesh, Config { forgot: Some(mesh.now), ..Config::new(key(1)) });
-        let (own, tip) = (mesh.state.height(), mesh.state.tip());
+        let (own, tip, mut effects) = (mesh.state.height(), mesh.state.tip(), Vec::new());
         for (from, height) in further.map(|from| (from, own.next())).into_iter().chain([(0, own), (2, own), (3, own)]) {
             let message = LedgerMessage::Status { height, tip };
-            replica.step(mesh.now, Input::Message { from: site(from), message });
+            effects.extend(replica.step(mesh.now, Input::Message { from: site(from), message }));
         }
-        replica
+        (replica, effects)
     };
-    assert!(!lost(&mesh, None).has_its_past(), "at the genesis");
+    assert!(!lost(&mesh, None).0.has_its_past(), "at the genesis");
     mesh.say(0, Message::Register(register(1)));
-    assert!(lost(&mesh, None).has_its_past());
-    let mut replica = lost(&mesh, Some(4));
+    assert!(lost(&mesh, None).0.has_its_past());
+    let (mut replica, mut effects) = lost(&mesh, Some(4));
     assert!(!replica.has_its_past(), "a member is further");
     for seconds in 1..60 {
-        replica.step(mesh.now.after(Millis(seconds * 1000)), Input::Tick);
+        for effect in std::mem::take(&mut effects) {
+            if let Effect::SetTimer { token, .. } = effect {
+                effects.extend(replica.step(mesh.now.after(Millis(seconds * 1000)), Input::Timer(token)));
+            }
+        }
     }
     assert!(replica.has_its_past(), "a claim without blocks does not hold the site for good");
 }
