@@ -11,8 +11,8 @@ use crate::{Mesh, Node};
 pub const IMPORT: &str = "cd /bin; tar -ch --hard-dereference /bin/sh /bin/sleep $(ldd sh sleep | grep -o '/[^ :]*' | sort -u) \
     | docker import --change 'ENV PATH=/bin' - idle";
 
-/// The time in which the writes of the deployment and of the first copy end.
-const SETTLING: Duration = Duration::from_secs(45);
+/// The time in which the writes of the deployment and of the first copy end. The log of actions records its head a minute later.
+const SETTLING: Duration = Duration::from_secs(120);
 
 const DAY_S: f64 = 86_400.0;
 
