@@ -205,7 +205,7 @@ fn a_store_that_is_gone_confirms_no_renewal() {
     let path = directory.path().join("store");
     let (renewed, received) = session(&path, |sender| {
         checkpoint(sender, 0..3, b"idle 1").and_then(|_| checkpoint(sender, 0..3, b"idle 2")).unwrap();
-        fs::remove_dir_all(&path).unwrap();
+        fs::rename(&path, directory.path().join("elsewhere")).unwrap();
         checkpoint(sender, 0..3, b"idle 3")
     });
     assert!(renewed.is_err());
