@@ -54,7 +54,7 @@ const TABLE: &[Row] = &[
     ("Compose's check", "Check", &["commands/execute", "backups/restore", "backups/restore_checks"], "ADG LDG G GG", |it| it.judge().check_new(&Way::Check(it.principal()), &it.deploy)),
     ("backup", "Backup", &["commands/deploy", "lifecycle/admission"], "ADG --- - --", |it| it.deploy(&Way::Backup(it.caller.clone()))),
     ("service", "Service", &["services/hosting"], "DD- DD- G G-", |it| it.deploy(&it.service("app:1", false))),
-    ("exec", "Exec", &["commands/exec", "commands/execute", "backups/restore"], "ADG LDG G GG", |it| it.enter(Way::Exec)),
+    ("exec", "Exec", &["commands/exec", "commands/execute", "commands/set_aside", "backups/restore"], "ADG LDG G GG", |it| it.enter(Way::Exec)),
     ("update", "Update", &["commands/execute", "commands/trust", "updates/revise/mod"], "ADG LDG G GG", |it| it.enter(Way::Update)),
     ("revision", "Update", &["commands/execute", "updates/revise/mod", "updates/mod"], "ADG LDG G GG", |it| it.deploy(&Way::Update(it.principal()))),
     ("revision after a job's run", "Update", &["updates/revise/waiting", "updates/revise/waiting"], "ADG LDG G GG", |it| it.deploy(&Way::Update(it.principal()))),
