@@ -1,6 +1,6 @@
 //! Replaces a damaged handoff journal by an empty one, and remembers the offers for which the site may have lost commitments.
 //!
-//! Invariant: [`JOURNAL_LOST`] is on disk before the journal is moved, and stays until those offers have ended.
+//! Invariant: `JOURNAL_LOST` is on disk before the journal is moved, and stays until those offers have ended.
 
 use std::collections::BTreeSet;
 use std::path::Path;
