@@ -128,19 +128,22 @@ pub fn images_are_listed_removed_and_pruned_and_logs_are_bounded(mesh: &Mesh) ->
     Ok(())
 }
 
-/// Checks a workload that writes 13 MiB of numbered lines. The lines that are read span both of its log's files.
+/// Checks a workload that writes 13 MiB of numbered lines, and then a tick every second. The lines that are read span both of
+/// its log's files.
 fn has_a_bounded_log(mesh: &Mesh, node: &Node, name: &str, files: &str) -> Result<()> {
     const LINES: u64 = 13 * 8192;
     // Conmon's file may have a line in several parts, so this reads the lines as a user gets them.
     mesh.until("the workload has written its log", LONG, |_| {
-        let tail = node.show(&["logs", name, "--tail", "9"])?;
-        ensure!(tail.lines().any(|line| line.parse() == Ok(LINES - 1)), "{tail}");
+        let tail = node.show(&["logs", name, "--tail", "1"])?;
+        ensure!(tail.starts_with("tick "), "{tail}");
         Ok(())
     })?;
     let tail = node.show(&["logs", name, "--tail", "30000"])?;
-    let numbers: Vec<u64> = tail.lines().filter_map(|line| line.parse().ok()).collect();
-    let expected = LINES - numbers.len() as u64..LINES;
-    ensure!(numbers.len() > 29_990 && numbers.iter().copied().eq(expected), "{name}: {} lines", numbers.len());
+    let numbers: Vec<u64> = tail.lines().map_while(|line| line.parse().ok()).collect();
+    let after: Vec<&str> = tail.lines().skip(numbers.len()).collect();
+    ensure!(after.first().is_some_and(|line| line.starts_with("instance ")), "{name}: {:?}", after.first());
+    let expected = LINES - (30_000 - after.len() as u64)..LINES;
+    ensure!(numbers.iter().copied().eq(expected), "{name}: {} numbered lines", numbers.len());
     let size = disk_use(node, files)?;
     ensure!((8..=16).contains(&size), "the log of {name} takes {size} MiB");
     Ok(())
