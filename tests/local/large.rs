@@ -1,8 +1,11 @@
 //! A mesh that has outgrown its neighbourhoods, and a state with many containers, on loopback with default settings.
 
+use std::time::Duration;
+
 use anyhow::{Context, Result, ensure};
 use ed25519_dalek::SigningKey;
 use godwit_protocol::bounded::List;
+use godwit_protocol::neighbourhood::SUMMARY_PERIOD_MAX;
 use godwit_tests::genesis::Change;
 use godwit_tests::large::{agree, found, hear_each_other, metric};
 use godwit_tests::wait::LONG;
@@ -34,7 +37,9 @@ fn sites_with_few_connections_know_all_others_and_follow_the_ledger_when_their_n
     victims.iter().try_for_each(Node::kill)?;
     Change::admit(&dir, "second")?.commit(&mesh, validators)?;
     mesh.until("the survivors have the next block", LONG, |_| agree(survivors))?;
-    mesh.until("the survivors know who is down", LONG, |_| hear_each_other(survivors))?;
+    // A victim that fewer than two survivors have as a neighbour counts as up until it has missed two summaries.
+    let two_summaries = Duration::from_millis(2 * SUMMARY_PERIOD_MAX.0);
+    mesh.until("the survivors know who is down", LONG + two_summaries, |_| hear_each_other(survivors))?;
 
     victims.iter().try_for_each(Node::start)?;
     mesh.until("the others have caught up", LONG, |mesh| agree(&mesh.nodes))?;
