@@ -17,7 +17,7 @@ use godwit_protocol::{Hash, Malformed, MeshId, Message, RecordId, SiteId, Time, 
 use serde::{Deserialize, Serialize};
 
 use super::certified_record::{BadAttested, CertifiedRecord};
-use super::validator_chain::{BadLineage, MAX_LINKS, ValidatorChain};
+use super::validator_chain::{BadLineage, UNPAGED_LINKS_MAX, ValidatorChain};
 use crate::block::Height;
 use crate::genesis::{Genesis, VersionedGenesis};
 use crate::recover::{Accepted, Break};
@@ -103,7 +103,7 @@ impl Bundle {
     /// # Errors
     /// [`Malformed`] if a part exceeds the codec's limit.
     pub fn to_bytes(&self) -> Result<Vec<u8>, Malformed> {
-        if self.lineage.links.len() <= MAX_LINKS
+        if self.lineage.links.len() <= UNPAGED_LINKS_MAX
             && let Ok(body) = encode(self)
         {
             return Ok([&MAGIC[..], &[VERSION], &body].concat());

@@ -38,10 +38,10 @@ use crate::state::State;
 
 /// The bound of a [`ValidatorChain`], which no mesh reaches. The codec bounds each message, and a long chain travels in
 /// [pages](first_page).
-pub const MAX_CHAIN_LINKS: usize = u32::MAX as usize;
+pub const MAX_LINKS: usize = u32::MAX as usize;
 
 /// The most links in a proof of version 1, and that the releases up to 0.3.0 decode. At 4 validators a link has some 2 KB, at 31 some 8.
-pub const MAX_LINKS: usize = 512;
+pub(crate) const UNPAGED_LINKS_MAX: usize = 512;
 
 /// The bytes after which a page takes no further link.
 const PAGE_BYTES: usize = 256 * 1024;
@@ -356,7 +356,7 @@ impl Validators {
 #[serde(transparent)]
 pub struct ValidatorChain {
     /// One link for each, by height.
-    pub links: List<CertifiedRecord, MAX_CHAIN_LINKS>,
+    pub links: List<CertifiedRecord, MAX_LINKS>,
 }
 
 impl ValidatorChain {

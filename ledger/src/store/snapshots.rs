@@ -9,7 +9,7 @@ use super::{
     BASE, BLOCKS, Disk, EVENTS, LINKS, META, Pace, RECORDS, SNAPSHOT, SNAPSHOTS, StoreError, TIP, canonical, tip_of,
 };
 use crate::block::{Certificate, Committed, Header, Height};
-use crate::light::validator_chain::{MAX_LINKS, ValidatorChain};
+use crate::light::validator_chain::{UNPAGED_LINKS_MAX, ValidatorChain};
 use crate::replica::Adopted;
 use crate::state::State;
 use crate::sync::snapshot::{MAX_CHUNKS, Offer, chunk_hash};
@@ -55,7 +55,7 @@ impl Disk {
         let what = format!("the snapshot of height {height}");
         let described = self.read::<Described>(SNAPSHOTS, &height.0.to_be_bytes(), &what)?;
         let Described { header, certificate, chunks } = described.ok_or_else(|| self.damaged(&what, None))?;
-        let links = List::first(self.tables().links(trusted, height, MAX_LINKS + 1)?);
+        let links = List::first(self.tables().links(trusted, height, UNPAGED_LINKS_MAX + 1)?);
         Ok(Some(Offer { header, certificate, lineage: ValidatorChain { links }, chunks }.or_first_page()))
     }
 

@@ -27,7 +27,7 @@ use serde::{Deserialize, Serialize};
 use super::ANSWER;
 use crate::block::{Certificate, Header, Height};
 use crate::light::certified_record::CertifiedRecord;
-use crate::light::validator_chain::{BadLink, MAX_LINKS, Undecided, ValidatorChain, Validators, first_page};
+use crate::light::validator_chain::{BadLink, UNPAGED_LINKS_MAX, Undecided, ValidatorChain, Validators, first_page};
 use crate::recover::Accepted;
 use crate::state::State;
 
@@ -114,7 +114,7 @@ impl Offer {
 
     /// Whether every release can decode it as one message.
     pub(crate) fn fits_a_message(&self) -> bool {
-        self.lineage.links.len() <= MAX_LINKS && encode(self).is_ok_and(|bytes| bytes.len() <= MAX_CHUNK)
+        self.lineage.links.len() <= UNPAGED_LINKS_MAX && encode(self).is_ok_and(|bytes| bytes.len() <= MAX_CHUNK)
     }
 
     /// The offer if it fits a message, and else its first page.

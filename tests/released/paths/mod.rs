@@ -57,6 +57,11 @@ macro_rules! of_trait {
     };
 }
 
+/// A released constant is the bound in the type of a released field.
+fn links(chain: godwit_ledger::lineage::ValidatorChain) {
+    let _: godwit_protocol::bounded::List<_, { godwit_ledger::lineage::MAX_LINKS }> = chain.links;
+}
+
 mod v1 {
     mod checkpoint;
     mod layer;
