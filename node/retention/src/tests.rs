@@ -1,5 +1,6 @@
 //! Tests of pruning on a real store.
 
+use godwit_config::storage::rebuild::ASIDE;
 use godwit_ledger::audit::audit;
 use godwit_ledger::block::Committed;
 use godwit_ledger::replica::Commit;
@@ -219,7 +220,7 @@ fn the_duty_begins_during_a_pruning_and_ends_it() {
     assert!(retention.take_seat(false));
     retention.delete(1, OFFERED_EVERY, false).unwrap();
     assert_eq!(validator.store.base(), Height(1));
-    retention.skip_to(Height(5000), || ());
+    retention.skip_to(Height(5000), || ()).unwrap();
 }
 
 #[test]
@@ -240,7 +241,10 @@ fn an_archive_is_the_last_unless_another_has_served_about_its_height_within_a_da
 #[test]
 fn an_archive_that_must_take_a_snapshot_first_sets_its_blocks_aside() {
     let archive = Site::with_blocks(10);
-    archive.start("").skip_to(Height(5000), || ());
+    fs::write(archive.data.path().join(ASIDE), "no directory").unwrap();
+    archive.start("").skip_to(Height(5000), || panic!("the blocks go without a copy")).unwrap_err();
+    fs::remove_file(archive.data.path().join(ASIDE)).unwrap();
+    archive.start("").skip_to(Height(5000), || ()).unwrap();
     let given_up = ArchiveBook::read(archive.data.path()).unwrap().unwrap().given_up.unwrap();
     let aside = fs::read_dir(archive.data.path().join(ASIDE)).unwrap().next().unwrap().unwrap().path();
     assert!((given_up.first, given_up.last) == (1, 5000) && given_up.why.contains(aside.to_str().unwrap()));

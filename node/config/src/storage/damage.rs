@@ -6,9 +6,8 @@
 //! Invariant: the report is on disk before a file is moved, and nothing is deleted.
 //! Invariant: a site without one of these files grants no more than it did with it.
 
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -284,12 +283,7 @@ pub fn report_once(data: &Path, summary: &str, why: &str) -> io::Result<()> {
 
 /// Creates a directory with a report.
 fn report(data: &Path, summary: &str, why: &str) -> io::Result<PathBuf> {
-    let (aside, mut time) = (data.join(ASIDE), now().0);
-    while aside.join(time.to_string()).exists() {
-        time += 1;
-    }
-    let directory = aside.join(time.to_string());
-    DirBuilder::new().recursive(true).mode(0o700).create(&directory)?;
+    let directory = rebuild::create_aside(data, now())?;
     if let Err(error) =
         godwit_file::write(&directory.join(REPORT), format!("{summary}\n{why}\n"), WriteOptions::DURABLE)
     {
@@ -297,7 +291,7 @@ fn report(data: &Path, summary: &str, why: &str) -> io::Result<PathBuf> {
         return Err(error);
     }
     warn!(cause = why, aside = %directory.display(), "{summary}");
-    File::open(&aside)?.sync_all().map(|()| directory)
+    File::open(data.join(ASIDE))?.sync_all().map(|()| directory)
 }
 
 /// The directories in [`ASIDE`] with their times, the newest first.

@@ -6,6 +6,7 @@
 //! Invariant: that file is on disk before anything is moved, and nothing is ever deleted.
 
 use std::io;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use godwit_file::WriteOptions;
@@ -21,8 +22,15 @@ pub const FORGOT: &str = "forgot";
 /// The time in [`FORGOT`] of a loss that the site has noticed before it could trust its clock. No block is later.
 pub const UNDATED: Time = Time(u64::MAX);
 
-/// The directory, in the data directory, for the files that were moved aside: one subdirectory for each rebuild.
+/// The directory, in the data directory, for the files that were moved aside: one subdirectory for each case.
 pub const ASIDE: &str = "aside";
+
+/// Creates an empty directory in [`ASIDE`] that only its owner can read. Its name is the first free millisecond from `now` on.
+pub fn create_aside(data: &Path, now: Time) -> io::Result<PathBuf> {
+    let mut names = (now.0..).map(|time| data.join(ASIDE).join(time.to_string()));
+    let directory = names.find(|directory| !directory.exists()).ok_or(io::ErrorKind::AlreadyExists)?;
+    std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&directory).map(|()| directory)
+}
 
 /// What was done.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -93,8 +101,7 @@ pub fn rebuild(data: &Path, now: Time) -> Result<Rebuilt, Error> {
     if present.is_empty() {
         return Ok(Rebuilt { aside: None, since });
     }
-    let aside = data.join(ASIDE).join(now.0.to_string());
-    std::fs::create_dir_all(&aside).map_err(failed("make", &aside))?;
+    let aside = create_aside(data, now).map_err(failed("make a directory in", &data.join(ASIDE)))?;
     // The log goes last: a ledger without one is refused, a log without a ledger is an old one.
     for name in present {
         let from = data.join(name);

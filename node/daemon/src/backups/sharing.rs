@@ -7,7 +7,6 @@
 //! Invariant: sender and addressee each check the other's mandate in their own ledger.
 
 use std::collections::BTreeMap;
-use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -18,7 +17,7 @@ use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::operation::{BackupBook, BackupRecord, Operation, Target};
 use godwit_config::storage::json;
 use godwit_config::storage::layout::BACKUP_BOOK;
-use godwit_config::storage::rebuild::ASIDE;
+use godwit_config::storage::rebuild::create_aside;
 use godwit_file::WriteOptions;
 use godwit_options::clock::now;
 use godwit_protocol::record::trust::KeyReplacement;
@@ -78,8 +77,7 @@ impl BookFile {
 
 /// Creates a directory of set-aside data, and returns the path for a book in it. Only a user removes such an item.
 fn aside_path(data: &Path) -> std::io::Result<PathBuf> {
-    let aside = data.join(ASIDE).join(now().0.to_string());
-    std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&aside).map(|()| aside.join(BACKUP_BOOK))
+    create_aside(data, now()).map(|aside| aside.join(BACKUP_BOOK))
 }
 
 impl Backups {

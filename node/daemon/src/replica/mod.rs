@@ -81,6 +81,8 @@ pub enum Error {
     Halted(String),
     #[error("store the pending changes")]
     Pending(#[source] std::io::Error),
+    #[error("set this archive's blocks aside before it takes a snapshot")]
+    Archive(#[source] godwit_retention::Error),
     #[error("encode a ledger message")]
     Encode(#[from] Malformed),
 }
@@ -242,7 +244,7 @@ impl Ledger {
     }
 
     fn adopt(&mut self, adopted: &Adopted) -> Result<(), Error> {
-        self.retention.skip_to(adopted.state.height(), || self.store.adopt(adopted))?;
+        self.retention.skip_to(adopted.state.height(), || self.store.adopt(adopted)).map_err(Error::Archive)??;
         self.keep_duty();
         self.end_height()
     }
