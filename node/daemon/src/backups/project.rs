@@ -294,7 +294,17 @@ impl ProjectRestore {
         let mut manifests = Vec::new();
         for member in members {
             let manifest = self.site.backups.manifest(member).await;
-            manifests.push(manifest.inspect(|its| self.report_left_out(&member.view, its)));
+            match &manifest {
+                Ok(its) => self.report_left_out(&member.view, its),
+                // The restore of a member with volumes has reported its own failure.
+                Err(problem) if member.view.volumes.is_empty() => self.report.notes.push(format!(
+                    "the backup of {} cannot be read, so none of its files is restored: {}",
+                    member.view.containers.concat(),
+                    problem.error
+                )),
+                Err(_) => {}
+            }
+            manifests.push(manifest);
         }
         if self.site.context.ledger.borrow().fleet_named(&home, name).is_some_and(|fleet| !fleet.is_removed) {
             let note = || format!("the fleet {name} exists and has no volumes to restore, so it stays as it is");
