@@ -10,7 +10,7 @@
 #     slow       the long runs of the simulator, and the other slow tests without a lab
 #     lab        the remaining tests with real sites
 #     faults     every kill at every step of a handoff, and every fault
-#     age        a mesh that ages by 100,000 blocks and ten power cuts
+#     age        a mesh that ages by 100,000 blocks and ten power cuts, with the package's programs or $GODWIT_BIN
 #     kubernetes the remaining tests of Pods that move between real clusters; needs micromamba
 #     zdtm       CRIU's own suite: with Godwit's CRIU, and through handoffs
 #     quotas     project quotas of XFS and ext4, on Debian's kernel under QEMU
@@ -184,6 +184,21 @@ prepare_and_test_lab() {
   deploy/lab/test
 }
 
+# Unpacks the package's programs, and prints the path of godwit. The lab also needs its own godwit-link beside it.
+unpack_package() {
+  local to=$target/e2e/packaged tarballs
+  tarballs=$(deploy/package.sh | grep '\.tar\.gz$') || return
+  mkdir -p "$to"
+  xargs -I '{}' tar -C "$to" -xzf '{}' bin <<<"$tarballs" && cp "$target/debug/godwit-link" "$to/bin" && realpath "$to/bin/godwit"
+}
+
+# The development build would need hours for the blocks.
+age_a_mesh() {
+  local -x GODWIT_BIN=${GODWIT_BIN:-}
+  [[ -n $GODWIT_BIN ]] || GODWIT_BIN=$(unpack_package)
+  other_tests age "$LAB and $AGE"
+}
+
 # Runs the demo, unless it has passed since the last run of the suite and no tracked file has changed since.
 demo() {
   local stamp=$target/demo.passed file is_current=yes
@@ -268,7 +283,7 @@ part() {
     slow) build; other_tests slow "not $LAB" ;;
     lab) build; prepare_lab; prepare_applications; prepare_services; prepare_s3; build_releases; other_tests lab "$LAB and not ($FAULTS or $AGE or $KUBERNETES)" ;;
     faults) build; prepare_lab; other_tests faults "$LAB and $FAULTS" ;;
-    age) build; prepare_lab; other_tests age "$LAB and $AGE" ;;
+    age) build; prepare_lab; age_a_mesh ;;
     kubernetes) build; prepare_lab; prepare_kubernetes; other_tests kubernetes "$LAB and $KUBERNETES" ;;
     zdtm) build; once zdtm/handoffs tests/zdtm.sh handoffs; tests/zdtm.sh plain ;;
     quotas) build; tests/vm.sh --quotas ;;
