@@ -23,6 +23,8 @@ mod drained_volumes;
 mod draining;
 mod fleet_changes;
 mod founding;
+#[cfg(target_env = "gnu")]
+mod heap;
 mod help;
 pub(crate) mod ledger_source;
 mod logging;
