@@ -67,6 +67,7 @@ fn found(blocks: u64) -> Result<Mesh> {
     let archive = Settings::default()
         .with("ledger_limit_mb", (blocks / 6000).max(3))
         .with("set_aside_keep_s", 10)
+        .with("warm_ttl_ms", 5000)
         .with("image_min_free_mb", 256)
         // Making blocks fills the processors.
         .with("overload_ms", 3_600_000);
