@@ -1,6 +1,7 @@
 //! Words the state of the mesh's history for `godwit health`.
 
 use godwit_api::view::Problem;
+use godwit_config::storage::archive::GivenUp;
 use godwit_ledger::state::State;
 use godwit_ledger::store::MIN_RETAINED;
 use godwit_protocol::SiteId;
@@ -54,14 +55,19 @@ impl Retention {
         if !known.has_duty {
             return notes;
         }
-        let range = format!("the blocks {} to {}", known.first_unstored(), base - 1);
-        if base > known.first_unstored() {
-            let what = match &known.book.given_up {
-                Some(given_up) => format!("this archive has given up {range}: {}", given_up.why),
-                None => format!("this archive lacks {range}"),
+        let (first, last) = (known.first_unstored(), base - 1);
+        if first <= last {
+            let what = match known.book.given_up.as_ref().filter(|given_up| given_up.last >= first) {
+                Some(GivenUp { last: lost, why, .. }) if *lost < last => format!(
+                    "this archive has given up the blocks {first} to {lost}: {why}. Later blocks up to {last} went to a backup store"
+                ),
+                Some(GivenUp { why, .. }) => format!("this archive has given up the blocks {first} to {last}: {why}"),
+                None => format!("this archive lacks the blocks {first} to {last}"),
             };
             let cure = match &known.book.removed_store {
-                Some(name) => format!("add the backup store `{name}` again; `godwit aside list` has its password"),
+                Some(name) => format!(
+                    "add the backup store `{name}` again; its password is in `backups.json`, which `godwit aside list` shows"
+                ),
                 None => "if another archive has them, add its backup store here, or run `godwit rebuild`".to_owned(),
             };
             let remedy = format!("{cure}. To end this site's duty as an archive, set `retain` to a number");

@@ -152,7 +152,11 @@ fn an_archive_without_a_store_warns_and_then_names_what_it_gives_up() {
     assert!(early.is_whole() && notes(&early).contains("this archive gives up its oldest blocks"));
     assert!(!prunes(1).is_whole());
     let named = format!("has given up the blocks 1 to {}: its ledger had reached", archive.store.base().0 - 1);
-    assert!(notes(&prunes(0)).contains(&named));
+    let retention = prunes(0);
+    assert!(notes(&retention).contains(&named));
+    // An upload to a store that is added later deletes further blocks.
+    retention.pruner.delete_below(archive.store.base().next()).unwrap();
+    assert!(notes(&retention).contains(&named) && notes(&retention).contains("went to a backup store"));
 }
 
 fn hear_archive(retention: &Retention, height: Option<u64>) {
