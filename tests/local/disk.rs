@@ -3,12 +3,15 @@
 
 use std::fs::{self, File};
 use std::path::Path;
+use std::process::Command;
 use std::time::UNIX_EPOCH;
 
 use anyhow::{Context, Result, ensure};
 use godwit_tests::artifacts::run;
 use godwit_tests::wait::{LONG, until};
 use godwit_tests::{Mesh, Node};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use serde_json::Value;
 
 const EVICTED: &str = "evicted-db.0123456789ab.1";
@@ -32,6 +35,30 @@ fn is_refused(answer: Result<String>, reason: &str) -> Result<()> {
     let said = format!("{:#}", answer.err().with_context(|| format!("it was not refused with `{reason}`"))?);
     ensure!(said.contains(reason), "{said}");
     Ok(())
+}
+
+fn a_fetch_that_fails_leaves_nothing(at: &Node, huge: &Path) -> Result<()> {
+    let fetch = || -> Result<Command> {
+        let mut command = at.godwit()?;
+        command.args(["--api", &at.socket(), "aside", "fetch", "replaced-2"]);
+        Ok(command)
+    };
+    let said = fetch()?.stdout(File::create("/dev/full")?).output()?.stderr;
+    ensure!(String::from_utf8(said)?.contains("name a file on another disk"));
+
+    File::create(huge)?.set_len(1 << 36)?;
+    let to = tempfile::tempdir()?;
+    for signal in [Signal::SIGINT, Signal::SIGTERM] {
+        let mut fetching = fetch()?.arg("-o").arg(to.path().join("huge.tgz")).spawn()?;
+        let begun = until("the archive has begun", LONG, || {
+            ensure!(fs::read_dir(&to)?.next().context("no file")??.metadata()?.len() > 0, "it is empty");
+            Ok(())
+        });
+        kill(Pid::from_raw(fetching.id().try_into()?), signal)?;
+        ensure!(!fetching.wait()?.success() && fs::read_dir(&to)?.count() == 0, "{signal} has left a file");
+        begun?;
+    }
+    Ok(fs::remove_file(huge)?)
 }
 
 fn items(at: &Node) -> Result<Vec<Value>> {
@@ -66,6 +93,8 @@ fn set_aside_data_is_fetched_and_removed_from_any_site_and_collected_only_after_
     is_refused(fetch(admin, &[EVICTED, "../../../../ledger"]), "No such file")?;
     is_refused(fetch(admin, &["damaged-3"]), "passwords or keys")?;
     fetch(keeper, &["damaged-3"])?;
+    is_refused(fetch(admin, &[EVICTED, "1-volume-data/rows"]), "name its directory")?;
+    a_fetch_that_fails_leaves_nothing(keeper, &data.join("replaced/2/huge"))?;
 
     ensure!(items(stranger)?.is_empty(), "another operator sees the site's data");
     is_refused(fetch(stranger, &[EVICTED]), "no set-aside data")?;

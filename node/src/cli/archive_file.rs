@@ -13,6 +13,9 @@ use godwit_project::files::remote::RemoteFiles;
 use godwit_project::terminal::error::CliError;
 use godwit_project::terminal::output::Out;
 use tempfile::NamedTempFile;
+use tokio::signal::unix::{SignalKind, signal};
+
+const FULL: &str = "the archive's disk is full: name a file on another disk, or run this command at another site";
 
 #[derive(Args, Debug)]
 pub struct ArchiveFile {
@@ -86,14 +89,30 @@ impl<'a> OpenArchive<'a> {
         let compresses = output.extension().is_some_and(|its| its == "gz" || its == "tgz");
         // A reader that leaves early has no whole archive, so a broken pipe must not pass for success.
         let work = move |input: &mut dyn BufRead, _: &mut dyn Write| {
-            write_archive(input, BufWriter::new(sink), compresses).map_err(io::Error::other)
+            write_archive(input, BufWriter::new(sink), compresses).map_err(|error| match error.kind() {
+                io::ErrorKind::StorageFull => io::Error::other(FULL),
+                _ => io::Error::other(error),
+            })
         };
-        files.exchange(api, &FileAction::Read { path }, what, work, out).await?;
+        let read = FileAction::Read { path };
+        tokio::select! {
+            written = files.exchange(api, &read, what, work, out) => written?,
+            // Without a handler the process would end, and leave the partial file.
+            Ok(()) = interrupted() => return Err(CliError::Verdict(format!("{what}: interrupted"))),
+        }
         let Some(partial) = partial else { return Ok(None) };
         partial.as_file().sync_all().map_err(CliError::file("write", output))?;
         let named = if *force { partial.persist(output) } else { partial.persist_noclobber(output) };
         named.map_err(|failed| CliError::file("write", output)(failed.error))?;
         Ok(Some(output.as_path()))
+    }
+}
+
+async fn interrupted() -> io::Result<()> {
+    let mut terminated = signal(SignalKind::terminate())?;
+    tokio::select! {
+        pressed = tokio::signal::ctrl_c() => pressed,
+        _ = terminated.recv() => Ok(()),
     }
 }
 

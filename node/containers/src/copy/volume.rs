@@ -70,7 +70,9 @@ fn convert(
                 match header.entry_type() {
                     EntryType::Directory => builder.append_data(&mut header, name, io::empty())?,
                     _ if name == Path::new(top) => {
-                        return Err(io::Error::other("it is a single file, which `godwit cp --volume` copies"));
+                        return Err(io::Error::other(
+                            "it is a single file: name its directory, or copy it from a volume with `godwit cp --volume`",
+                        ));
                     }
                     EntryType::Symlink => archive::append_symlink(&mut *builder, &mut header, &name, &link)?,
                     EntryType::Link => builder.append_link(&mut header, name, renamed(&link)?)?,

@@ -30,7 +30,7 @@ pub struct Check {
 }
 
 /// The remedy for a full disk. Docker's own prunes would remove the images of earlier revisions, or stopped containers.
-const PRUNE: &str = "free space: godwit image prune, docker builder prune, or a larger disk";
+const PRUNE: &str = "free space: see godwit df; then godwit image prune, docker builder prune, or a larger disk";
 
 /// A program or an engine that does not answer within this time does not answer.
 const DEADLINE: Duration = Duration::from_secs(15);
