@@ -3,6 +3,7 @@
 #
 #   tests/vm.sh [--keep] [--kubernetes] [--cpu1 MODEL] [--cpu2 MODEL] [NAME...]     default: debian13 debian12
 #   tests/vm.sh reboot                          shutdowns by systemd, which drain the guests
+#   tests/vm.sh watchdog                        only debian13's step in which systemd restarts a stopped daemon
 #   tests/vm.sh --criu [xsave|pauth|diag]...    small guests with only CRIU
 #   tests/vm.sh --quotas                        a small guest with the tests of project quotas
 #   tests/vm.sh --baseline [haswell|nehalem]... a move from this host to a poorer CPU, by the debug build or $GODWIT_BIN
@@ -67,6 +68,7 @@ choose() {
     sid) scenario=only_moves suite=sid kernel_suites=(sid) ;;
     arm64 | arm64-16k) arch=arm64 kernel=$1 kernel_suites=(trixie) cpus=([1]=cortex-a76 [2]=cortex-a76) ;;
     reboot) scenario=shutdowns_drain ;;
+    watchdog) scenario=only_watchdog ;;
     kernels) scenario=redis_returns_to_the_older_kernel kernels[1]=bookworm ;;
     processors) scenario=redis_stays_off_a_cpu_with_more_registers cpus[1]=Haswell ;;
     diag) scenario=redis_moves_without_diag_modules ;;
@@ -117,6 +119,12 @@ only_moves() {
   redis_moves_there_and_back
 }
 
+only_watchdog() {
+  found_mesh_with_redis_image
+  deploy_redis
+  stopped_event_loop_is_restarted
+}
+
 # finish COLLECT STOP: after a failure, calls the functions that save the logs and end the guests.
 finish() {
   (($? != 0)) || return 0
@@ -134,7 +142,7 @@ while (($#)); do
       shift
       ;;
     -h | --help)
-      sed -n '2,15s/^# \{0,1\}//p' "$0"
+      sed -n '2,16s/^# \{0,1\}//p' "$0"
       exit 0
       ;;
     *) names+=("$1") ;;
