@@ -245,7 +245,7 @@ impl Retention {
             return Ok(None);
         }
         let aside = create_aside(&self.data, now())?;
-        self.pruner.copy_to(&aside.join(LEDGER)).inspect_err(|_| drop(fs::remove_dir_all(&aside)))?;
+        self.pruner.copy_to(&aside.join(LEDGER)).inspect_err(|_| drop(godwit_disk::remove_tree(&aside)))?;
         Ok(Some(aside))
     }
 
