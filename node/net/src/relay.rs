@@ -150,7 +150,10 @@ impl NetworkBehaviour for Relay {
     }
 
     fn on_swarm_event(&mut self, event: FromSwarm) {
-        self.inner.on_swarm_event(event);
+        // libp2p would send each change of status to a relayed connection too, whose handler panics at that.
+        if !matches!(event, FromSwarm::ConnectionEstablished(new) if new.endpoint.is_relayed()) {
+            self.inner.on_swarm_event(event);
+        }
     }
 
     fn on_connection_handler_event(&mut self, peer: PeerId, connection: ConnectionId, event: THandlerOutEvent<Self>) {
@@ -325,5 +328,27 @@ mod tests {
         assert_eq!(read(Some(0)), (Poll::Pending, Some(0)));
         assert_eq!(read(Some(100)), (Poll::Ready(8), Some(92)));
         assert_eq!(read(None), (Poll::Ready(3), None));
+    }
+
+    #[test]
+    fn a_change_of_status_is_sent_only_to_direct_connections() {
+        use libp2p::core::ConnectedPoint;
+        use libp2p::swarm::behaviour::ConnectionEstablished;
+
+        for (address, is_told) in [("/ip4/192.0.2.1/tcp/1", true), ("/ip4/192.0.2.1/tcp/1/p2p-circuit", false)] {
+            let mut relay = Relay::new(PeerId::random(), 1, Counter::default());
+            let endpoint =
+                &ConnectedPoint::Listener { local_addr: address.parse().unwrap(), send_back_addr: Multiaddr::empty() };
+            relay.on_swarm_event(FromSwarm::ConnectionEstablished(ConnectionEstablished {
+                peer_id: PeerId::random(),
+                connection_id: ConnectionId::new_unchecked(1),
+                endpoint,
+                failed_addresses: &[],
+                other_established: 0,
+            }));
+            relay.offer(true);
+            let first = relay.poll(&mut Context::from_waker(std::task::Waker::noop()));
+            assert_eq!(matches!(first, Poll::Ready(ToSwarm::NotifyHandler { .. })), is_told, "{address}");
+        }
     }
 }
