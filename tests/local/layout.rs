@@ -24,7 +24,7 @@ const CLI: Layers = &[
     &["amendments", "draining", "drained_volumes", "fleet_changes"],
     &["drain_report"],
     &["approvals", "changes", "checks", "container_text", "founding", "members", "offers", "passages", "proposals"],
-    &["actions", "archive_file", "ledger_source", "logging", "panics", "period", "settings", "several"],
+    &["actions", "archive_file", "heap", "ledger_source", "logging", "panics", "period", "settings", "several"],
     &["blocking"],
 ];
 
