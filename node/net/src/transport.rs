@@ -1,6 +1,5 @@
 //! The transports: QUIC, TCP with Noise and yamux and, for sites, circuits through relaying members.
 
-use std::convert::Infallible;
 use std::sync::Once;
 use std::time::Duration;
 
@@ -26,9 +25,6 @@ const TCP_UNSENT_MAX: u32 = 128 << 10;
 /// A TCP connection is dead when its data stays unacknowledged for this long. After a longer cut it would wait for its next
 /// retransmission, for as long again, while a new connection works at once.
 const TCP_SILENCE_MAX: Duration = Duration::from_secs(8);
-/// A TCP dial waits this long before its handshake. A site dials both transports at once and keeps the first connection, and an idle
-/// one over QUIC needs fewer than half as many bytes.
-const QUIC_HEAD_START: Duration = Duration::from_millis(100);
 /// For all of a connection's handshakes.
 const CONNECT_MAX: Duration = Duration::from_secs(10);
 
@@ -79,14 +75,7 @@ pub(super) fn relayed(
 
 fn numeric(keys: &Keypair, quic: &quic::Connections) -> Result<Proved, BuildError> {
     let tcp = tcp::tokio::Transport::new(tcp::Config::default().nodelay(true))
-        .and_then(|stream, endpoint| {
-            Box::pin(async move {
-                if endpoint.is_dialer() {
-                    tokio::time::sleep(QUIC_HEAD_START).await;
-                }
-                Ok::<_, Infallible>(tuned(stream))
-            })
-        })
+        .map(|stream, _| tuned(stream))
         .upgrade(Version::V1Lazy)
         .authenticate(noise::Config::new(keys).map_err(BuildError::Tcp)?)
         .multiplex(yamux::Config::default())
@@ -112,22 +101,7 @@ fn tuned(stream: tcp::tokio::TcpStream) -> tcp::tokio::TcpStream {
 
 #[cfg(test)]
 mod tests {
-    use libp2p::core::Endpoint;
-    use libp2p::core::transport::{DialOpts, PortUse};
-    use tokio::io::AsyncReadExt;
-
     use super::*;
-
-    #[tokio::test]
-    async fn a_tcp_dial_gives_quic_a_head_start() {
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = format!("/ip4/127.0.0.1/tcp/{}", listener.local_addr().unwrap().port()).parse().unwrap();
-        let mut transport = numeric(&Keypair::generate_ed25519(), &quic::Connections::default()).unwrap();
-        let began = std::time::Instant::now();
-        tokio::spawn(transport.dial(address, DialOpts { role: Endpoint::Dialer, port_use: PortUse::New }).unwrap());
-        listener.accept().await.unwrap().0.read_u8().await.unwrap();
-        assert!(began.elapsed() >= QUIC_HEAD_START);
-    }
 
     #[tokio::test]
     async fn tcp_uses_bbr_whatever_the_default_is() {
