@@ -154,7 +154,7 @@ fn await_collection(mesh: &Mesh, takeovers: u64) -> Result<()> {
 /// Verifies the whole history at an archive that has put its first blocks into the store.
 fn audit(archive: &Node, blocks: u64) -> Result<()> {
     let base = archive.ask::<Value>(&["status"])?["base"].as_u64();
-    ensure!(base > Some(blocks / 4), "the archive's disk has the blocks from {base:?} on");
+    ensure!(base > Some(blocks / 2), "the archive's disk has the blocks from {base:?} on");
     let audited: Value = archive.ask(&["audit", "--live", "--genesis", &archive.genesis()])?;
     ensure!(audited["verdict"] == "ok" && audited["height"].as_u64() >= Some(blocks), "{audited}");
     Ok(())
