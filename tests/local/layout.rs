@@ -73,6 +73,7 @@ const DAEMON: Layers = &[
         "problem",
         "advice",
         "spec",
+        "stop_signals",
         "gossip",
         "metrics",
         "checkpoint_space",

@@ -60,6 +60,7 @@ mod snapshot;
 mod spec;
 mod start;
 mod states;
+pub mod stop_signals;
 mod updates;
 mod volume_names;
 mod volume_store;

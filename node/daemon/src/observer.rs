@@ -19,12 +19,12 @@ use godwit_protocol::neighbourhood::summary_period;
 use godwit_protocol::version::{Announcement, BoundedHistory};
 use godwit_protocol::{Hash, SiteId, Time};
 use serde::Serialize;
-use tokio::signal::unix::{SignalKind, signal};
 use tracing::{debug, info, warn};
 
 use super::gossip::{announce, first_sequence, software};
 use super::history::History;
 use super::replica::{Ledger, Left};
+use crate::stop_signals::StopSignals;
 
 /// A follower's progress in the ledger.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -69,8 +69,7 @@ pub async fn follow_accepting(
     accepted: Accepted,
     told: &mut (dyn FnMut(&Followed) + Send),
 ) -> anyhow::Result<Followed> {
-    let mut interrupted = signal(SignalKind::interrupt()).context("listen for SIGINT")?;
-    let mut terminated = signal(SignalKind::terminate()).context("listen for SIGTERM")?;
+    let mut signals = StopSignals::listen().context("listen for signals")?;
     godwit_deadline::set_scale(config.deadline_scale);
     watchdog::allow_transition();
     let founding = genesis::load(&config.genesis)?;
@@ -108,8 +107,7 @@ pub async fn follow_accepting(
     while until.is_none_or(|until| last.height < until) {
         watchdog.feed();
         let input = tokio::select! {
-            _ = interrupted.recv() => break,
-            _ = terminated.recv() => break,
+            () = signals.recv() => break,
             _ = announcing.tick() => {
                 if announced.is_none_or(|at: Instant| at.elapsed() >= follower.announcement_period()) {
                     (sequence, announced) = (sequence + 1, Some(Instant::now()));

@@ -16,11 +16,11 @@ use godwit_config::storage::machine::{self, Board, Hold};
 use godwit_containers::lazy::LazyRuntime;
 use godwit_containers::network::tunnel::Tunnel;
 use godwit_containers::teardown;
-use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
 
 use super::start::engine_config;
+use crate::stop_signals::StopSignals;
 
 /// The interval at which the hold is read again.
 const POLL: Duration = Duration::from_millis(500);
@@ -31,8 +31,7 @@ const STOP_AGAIN: Duration = Duration::from_secs(10);
 /// Waits until `godwit disk-moved` ends the hold. False if a signal came first.
 pub(super) async fn wait(config: &Config, hold: Hold) -> anyhow::Result<bool> {
     godwit_containers::systemd::watchdog::disarm();
-    let mut interrupted = signal(SignalKind::interrupt()).context("listen for SIGINT")?;
-    let mut terminated = signal(SignalKind::terminate()).context("listen for SIGTERM")?;
+    let mut signals = StopSignals::listen().context("listen for signals")?;
     error!("{}; {}", hold.problem(), hold.remedy());
     let stopping = CancellationToken::new();
     let listeners = Listeners::bind_with(&config.api.socket, None).await?;
@@ -54,8 +53,7 @@ pub(super) async fn wait(config: &Config, hold: Hold) -> anyhow::Result<bool> {
     };
     let is_released = tokio::select! {
         () = released => true,
-        _ = interrupted.recv() => false,
-        _ = terminated.recv() => false,
+        () = signals.recv() => false,
     };
     stopping.cancel();
     drop(api.await);

@@ -8,12 +8,12 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use godwit_api::view::FileAction;
 use godwit_containers::copy::volume;
+use godwit_daemon::stop_signals::StopSignals;
 use godwit_project::client::ApiClient;
 use godwit_project::files::remote::RemoteFiles;
 use godwit_project::terminal::error::CliError;
 use godwit_project::terminal::output::Out;
 use tempfile::NamedTempFile;
-use tokio::signal::unix::{SignalKind, signal};
 
 const FULL: &str = "the archive's disk is full: name a file on another disk, or run this command at another site";
 
@@ -95,24 +95,17 @@ impl<'a> OpenArchive<'a> {
             })
         };
         let read = FileAction::Read { path };
+        // Without a handler the process would end, and leave the partial file.
+        let mut signals = StopSignals::listen().map_err(|source| CliError::Io { what: what.to_owned(), source })?;
         tokio::select! {
             written = files.exchange(api, &read, what, work, out) => written?,
-            // Without a handler the process would end, and leave the partial file.
-            Ok(()) = interrupted() => return Err(CliError::Verdict(format!("{what}: interrupted"))),
+            () = signals.recv() => return Err(CliError::Verdict(format!("{what}: interrupted"))),
         }
         let Some(partial) = partial else { return Ok(None) };
         partial.as_file().sync_all().map_err(CliError::file("write", output))?;
         let named = if *force { partial.persist(output) } else { partial.persist_noclobber(output) };
         named.map_err(|failed| CliError::file("write", output)(failed.error))?;
         Ok(Some(output.as_path()))
-    }
-}
-
-async fn interrupted() -> io::Result<()> {
-    let mut terminated = signal(SignalKind::terminate())?;
-    tokio::select! {
-        pressed = tokio::signal::ctrl_c() => pressed,
-        _ = terminated.recv() => Ok(()),
     }
 }
 

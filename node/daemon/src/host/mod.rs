@@ -37,7 +37,6 @@ use godwit_protocol::site::{self, Load, Observation};
 pub(super) use neighbours::Neighbours;
 pub(super) use probes::Probes;
 use stopping::Stopping;
-use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tracing::{info, warn};
@@ -54,6 +53,7 @@ use super::membership::Governance;
 use super::power::Hooks;
 use super::snapshot::Publisher;
 use super::states::Subscriptions;
+use crate::stop_signals::StopSignals;
 
 /// The delay before exiting, in which the announcement of a planned stop is sent.
 const LAST_GOSSIP: Duration = Duration::from_millis(50);
@@ -194,8 +194,7 @@ impl Host {
 
     /// Handles events until a signal arrives or the process must re-execute itself.
     pub async fn run(&mut self, sources: &mut Sources) -> anyhow::Result<Exit> {
-        let mut interrupted = signal(SignalKind::interrupt()).context("listen for SIGINT")?;
-        let mut terminated = signal(SignalKind::terminate()).context("listen for SIGTERM")?;
+        let mut signals = StopSignals::listen().context("listen for signals")?;
         let mut ticks = tokio::time::interval(TICK);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         info!(site = %self.context.me, "running");
@@ -203,11 +202,11 @@ impl Host {
         while !stopping.is_over(self) {
             watchdog.feed();
             let event = tokio::select! {
-                _ = interrupted.recv() => {
+                _ = signals.interrupt.recv() => {
                     stopping.interrupt(self);
                     Event::Tick
                 }
-                _ = terminated.recv() => {
+                _ = signals.terminate.recv() => {
                     stopping.terminate(self).await;
                     Event::Tick
                 }

@@ -7,6 +7,7 @@ use clap::Args;
 use godwit_api::view::{ContainerView, MeshView, ProposalState, ProposalView, ProposedChange, SiteView, StatusView};
 use godwit_config::storage::layout::DRAINED;
 use godwit_config::{Config, DEFAULT_FILE};
+use godwit_daemon::stop_signals::StopSignals;
 use godwit_project::client::ApiClient;
 use godwit_project::terminal::error::CliError;
 use godwit_project::terminal::input;
@@ -14,7 +15,6 @@ use godwit_project::terminal::output::Out;
 use godwit_protocol::protection::VALIDATORS_MIN;
 use godwit_protocol::record::membership::{Change, Role};
 use godwit_protocol::{Millis, SiteId, ephemeral};
-use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
@@ -107,18 +107,14 @@ struct Interrupt {
 
 impl Interrupt {
     fn listen() -> Result<Self, CliError> {
-        let listen =
-            |kind| signal(kind).map_err(|source| CliError::Io { what: "listen for signals".to_owned(), source });
-        let (mut sigint, mut sigterm) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
+        let mut signals =
+            StopSignals::listen().map_err(|source| CliError::Io { what: "listen for signals".to_owned(), source })?;
         let signalled = CancellationToken::new();
         let first = signalled.clone();
         tokio::spawn(async move {
-            for _ in 0..2 {
-                tokio::select! {
-                    _ = sigint.recv() => first.cancel(),
-                    _ = sigterm.recv() => first.cancel(),
-                }
-            }
+            signals.recv().await;
+            first.cancel();
+            signals.recv().await;
             eprintln!("interrupted again; `godwit status` shows whether the site is still draining");
             std::process::exit(1);
         });
