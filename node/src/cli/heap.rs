@@ -18,7 +18,7 @@ const KEPT_AT_END: libc::c_int = 8 << 20;
 
 const TRIM_EVERY: Duration = Duration::from_secs(10);
 
-/// Bounds the heaps, and trims them for as long as the runtime lives.
+/// Bounds the heaps, and starts a thread that trims them. Call it before other threads start, each of which would get a heap.
 pub(super) fn keep_small() {
     for (parameter, value) in
         [(libc::M_ARENA_MAX, ARENAS), (libc::M_MMAP_THRESHOLD, MAPPED_FROM), (libc::M_TRIM_THRESHOLD, KEPT_AT_END)]
@@ -26,9 +26,9 @@ pub(super) fn keep_small() {
         // SAFETY: `mallopt` takes two integers and the allocator's lock.
         unsafe { libc::mallopt(parameter, value) };
     }
-    tokio::spawn(async {
+    std::thread::spawn(|| {
         loop {
-            tokio::time::sleep(TRIM_EVERY).await;
+            std::thread::sleep(TRIM_EVERY);
             // SAFETY: `malloc_trim` releases only free blocks, under each heap's lock.
             unsafe { libc::malloc_trim(0) };
         }

@@ -70,6 +70,10 @@ pub fn main() -> ExitCode {
     if let Some(ended) = helper(&cli.command) {
         return ended;
     }
+    #[cfg(target_env = "gnu")]
+    if matches!(cli.command, Command::Run(_)) {
+        heap::keep_small();
+    }
     // An unoptimised build copies nested futures on the stack. Only the pages that are touched take memory.
     let runtime = match tokio::runtime::Builder::new_multi_thread().thread_stack_size(8 << 20).enable_all().build() {
         Ok(runtime) => runtime,

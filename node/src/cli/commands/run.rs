@@ -24,8 +24,6 @@ pub async fn run(config: Option<&Path>, settings: &SettingArgs) -> Result<(), Cl
         tracing::warn!("{warning}");
     }
     let _fatal = FatalPanics::arm();
-    #[cfg(target_env = "gnu")]
-    crate::cli::heap::keep_small();
     run_daemon(config).await
 }
 
