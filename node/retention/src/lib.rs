@@ -231,10 +231,12 @@ impl Retention {
         let _turn = self.turn.lock();
         if self.has_duty() {
             let mut why = "no connected site had the blocks that it had missed".to_owned();
-            if let Some(copy) = self.set_aside()? {
+            let copy = self.set_aside()?;
+            if let Some(copy) = &copy {
                 why += &format!("; it keeps its earlier blocks in {}", copy.display());
             }
-            self.give_up(height.0, why)?;
+            // After a failure the ledger keeps its blocks, and the next try makes a copy of its own.
+            self.give_up(height.0, why).inspect_err(|_| drop(copy.as_deref().map(godwit_disk::remove_tree)))?;
         }
         Ok(adopt())
     }

@@ -1,5 +1,6 @@
 //! Tests of pruning on a real store.
 
+use godwit_config::storage::layout::ARCHIVE_BOOK;
 use godwit_config::storage::rebuild::ASIDE;
 use godwit_ledger::audit::audit;
 use godwit_ledger::block::Committed;
@@ -254,4 +255,14 @@ fn an_archive_that_must_take_a_snapshot_first_sets_its_blocks_aside() {
     assert!((given_up.first, given_up.last) == (1, 5000) && given_up.why.contains(aside.to_str().unwrap()));
     let copy = Archive::open(&aside.join(LEDGER)).unwrap();
     assert_eq!(audit(&archive.mesh.genesis, copy.raw(Height(1))).unwrap().height, Height(10));
+}
+
+#[test]
+fn an_archive_that_cannot_record_what_it_gives_up_leaves_no_copy() {
+    let archive = Site::with_blocks(10);
+    let (retention, book) = (archive.start(""), archive.data.path().join(ARCHIVE_BOOK));
+    drop(fs::remove_file(&book));
+    fs::create_dir(book).unwrap();
+    retention.skip_to(Height(5000), || panic!("the blocks go without a record")).unwrap_err();
+    assert_eq!(fs::read_dir(archive.data.path().join(ASIDE)).unwrap().count(), 0);
 }
