@@ -262,18 +262,10 @@ impl ProjectRestore {
     async fn definition<'a>(
         &mut self,
         members: &[&'a Found],
-        manifests: Vec<Result<Manifest, ApiProblem>>,
+        revisions: &[Option<MemberRevision>],
         newest: &'a Found,
     ) -> Result<(&'a Found, Manifest), ApiProblem> {
-        let mut revisions = Vec::new();
-        for (member, manifest) in members.iter().zip(manifests) {
-            match manifest.map(|its| its.surroundings) {
-                Ok(its) => revisions.push(its.fleet.and(its.revision)),
-                Err(problem) if !member.view.volumes.is_empty() => return Err(problem),
-                Err(_) => revisions.push(None),
-            }
-        }
-        let found = MemberRevision::leading(&revisions).map_or(newest, |index| members[index]);
+        let found = MemberRevision::leading(revisions).map_or(newest, |index| members[index]);
         if BTreeSet::from_iter(revisions.iter().flatten().map(|its| its.number)).len() > 1 {
             let (id, member) = (&found.view.backup, found.view.containers.join(", "));
             self.report
@@ -287,28 +279,30 @@ impl ProjectRestore {
     async fn restore_fleet(&mut self, name: &str, members: &[&Found], newest: &Found) -> Result<(), ApiProblem> {
         let home = self.home();
         let mut is_complete = true;
-        let with_volumes = Vec::from_iter(members.iter().filter(|member| !member.view.volumes.is_empty()));
-        for member in &with_volumes {
-            is_complete &= self.restore(member).await;
-        }
-        let mut manifests = Vec::new();
+        let mut revisions = Vec::new();
         for member in members {
+            let (name, has_volumes) = (member.view.containers.concat(), !member.view.volumes.is_empty());
             let manifest = self.site.backups.manifest(member).await;
             match &manifest {
-                Ok(its) => self.report_left_out(&member.view, its),
-                // The restore of a member with volumes has reported its own failure.
-                Err(problem) if member.view.volumes.is_empty() => self.report.notes.push(format!(
-                    "the backup of {} cannot be read, so none of its files is restored: {}",
-                    member.view.containers.concat(),
-                    problem.error
-                )),
-                Err(_) => {}
+                Ok(its) => {
+                    is_complete &= !has_volumes || self.restore(member).await;
+                    self.report_left_out(&member.view, its);
+                }
+                Err(problem) if has_volumes => {
+                    is_complete = false;
+                    self.fail(&name, problem);
+                }
+                Err(ApiProblem { error, .. }) => {
+                    let note =
+                        format!("the backup of {name} cannot be read, so none of its files is restored: {error}");
+                    self.report.notes.push(note);
+                }
             }
-            manifests.push(manifest);
+            revisions.push(manifest.ok().and_then(|its| its.surroundings.fleet.and(its.surroundings.revision)));
         }
         if self.site.context.ledger.borrow().fleet_named(&home, name).is_some_and(|fleet| !fleet.is_removed) {
             let note = || format!("the fleet {name} exists and has no volumes to restore, so it stays as it is");
-            self.report.notes.extend(with_volumes.is_empty().then(note));
+            self.report.notes.extend(members.iter().all(|member| member.view.volumes.is_empty()).then(note));
             return Ok(());
         }
         if !is_complete {
@@ -317,7 +311,7 @@ impl ProjectRestore {
                 "the fleet is not created, because a member would lack its data",
             ));
         }
-        let (defining, manifest) = self.definition(members, manifests, newest).await?;
+        let (defining, manifest) = self.definition(members, &revisions, newest).await?;
         let mut request = manifest.surroundings.fleet.ok_or_else(|| {
             ApiProblem::new(Kind::NotFound, "its backup lacks the fleet's definition")
                 .remedy("deploy or apply the fleet, whose members then find their volumes")
