@@ -92,15 +92,17 @@ settings_save() {
 install_binary() {
   [ -n "$1" ] || return 0
   [ -f "$1" ] && [ -x "$1" ] || die "godwit binary '$1': no such executable file"
-  local beside program
+  local beside program from to
   beside=$(dirname -- "$1")
-  # Built beside it: the engines' OCI runtime, the lab's links with a delay, and the vehicles' client. A running binary cannot
-  # be written to.
+  # Built beside it: the engines' OCI runtime, the lab's links with a delay, and the vehicles' client.
   for program in "$1:godwit" "$beside/godwit-runtime:godwit-runtime" "$beside/godwit-link:godwit-link" \
     "$beside/godwit-client:godwit-client"; do
-    [ -e "${program%:*}" ] || continue
-    cp -- "${program%:*}" "$RUN/bin/.${program##*:}.new"
-    mv -f -- "$RUN/bin/.${program##*:}.new" "$RUN/bin/${program##*:}"
+    from=${program%:*} to=$RUN/bin/${program##*:}
+    [[ -e $from && ! $from -ef $to ]] || continue
+    # A copy has hundreds of megabytes, for which the next `syncfs` of a site in any lab would wait.
+    rm -f -- "$to.new"
+    ln -L -- "$from" "$to.new" 2>/dev/null || cp -- "$from" "$to.new"
+    mv -f -- "$to.new" "$to"
   done
 }
 
