@@ -61,6 +61,11 @@ await() {
   return "$status"
 }
 
+# with_low_priority PROGRAM...: `nice` alone counts only within a session, and the lab's sites are outside of this one.
+with_low_priority() {
+  setsid --wait sh -c '[ ! -w /proc/self/autogroup ] || echo 10 >/proc/self/autogroup; exec nice -n 10 "$@"' - "$@"
+}
+
 # A job that was killed could leave a lab or half an image behind.
 await_the_rest() {
   ((${#background[@]} == 0)) || { echo "run.sh: waiting for the ${!background[*]} in the background" >&2; wait; }
@@ -87,18 +92,6 @@ lint_sources() {
   step "format"
   cargo fmt --all --check
   await dashboard
-}
-
-lint_crates() {
-  # Incremental compilation slows a first check of the node, and spares a later one no lint.
-  local -x CARGO_INCREMENTAL=0
-  step "lints"
-  cargo clippy "${SELECTION[@]}" --all-targets --quiet -- -D warnings
-  # With clippy's features, and the two variables that `cargo clippy` sets, rustdoc reads the metadata that clippy has written.
-  # Cargo would otherwise check every library of the workspace again.
-  step "documentation"
-  RUSTC_WORKSPACE_WRAPPER=$(rustc --print sysroot)/bin/clippy-driver CLIPPY_ARGS=$(printf %s__CLIPPY_HACKERY__ -D warnings) \
-    RUSTDOCFLAGS="-D warnings" cargo doc "${SELECTION[@]}" --no-deps --lib "${WITH_DEV_FEATURES[@]}" --keep-going --quiet
 }
 
 # Clippy checks the examples that no test runs.
@@ -227,8 +220,17 @@ with_causes() {
 # Without --tests, nextest would build the examples.
 SUITE=("${SELECTION[@]}" --tests --profile suite)
 
-# tests FILTER: those of the default suite.
-tests() { with_causes cargo nextest run "${SUITE[@]}" -E "$1"; }
+# tests_and_lints FILTER: runs the default suite. Clippy and rustdoc use the processor time in which the labs wait.
+tests_and_lints() {
+  local binaries=$target/test-binaries.json status=0
+  # With this list nextest does not wait for cargo's lock, which clippy holds.
+  cargo nextest list "${SUITE[@]}" --list-type binaries-only --message-format json >"$binaries"
+  in_background lints with_low_priority tests/lint-crates.sh
+  with_causes cargo nextest run --binaries-metadata "$binaries" --profile suite -E "$1" || status=$?
+  await lints || status=$?
+  save_dependencies
+  return "$status"
+}
 
 # other_tests PART FILTER: those that the default suite leaves out.
 other_tests() { with_causes remaining_tests "$1" "not default() and ($2)" "${SUITE[@]}" --ignore-default-filter; }
@@ -239,34 +241,32 @@ default_suite() {
   has_compose || filter+=" and not (binary(local) and test(/^compose::/)) and not test(/^compose_networks::/)"
   if [[ $suite == no-lab ]]; then
     lint_sources
-    restore_dependencies
-    lint_crates
+    step "clippy and rustdoc"
+    tests/lint-crates.sh
     build
     doc_tests
     save_dependencies
     step "tests, LEAVING OUT those with real sites"
-    tests "$filter and not $LAB"
+    with_causes cargo nextest run "${SUITE[@]}" -E "$filter and not $LAB"
     return
   fi
   tests/release.sh --check "$LAST_RELEASE" || has_history=no
-  # Downloads and the lab's own test mostly wait, so they run beside the compiler. Nothing that runs Godwit does.
+  # Downloads and the lab's own test mostly wait, so they run beside the compiler.
   in_background lab prepare_and_test_lab
   lint_sources
   step "programs"
   CARGO_TERM_QUIET=true build_programs
   # It needs the compiled dependencies, and uses the core that is idle while cargo compiles one large crate.
   [[ $has_history == no ]] || in_background release tests/release.sh "$LAST_RELEASE"
-  lint_crates
   build
   doc_tests
-  save_dependencies
   [[ $has_history == no ]] || await release
   await lab
   demo
   has_kubernetes || filter+=" and not $KUBERNETES"
   [[ $has_history == yes ]] || filter+=" and not ($LAB and test(/^upgrade::/))"
-  step "tests"
-  tests "$filter"
+  step "tests, with clippy and rustdoc beside them"
+  tests_and_lints "$filter"
   { grep -qw cpuid_fault /proc/cpuinfo && [[ ${GODWIT_TEST_IMITATE_FAULTING:-} != 1 ]]; } ||
     step "baselines were tested with an IMITATION of CPUID faulting"
   has_kubernetes || step "Kubernetes was NOT TESTED: install micromamba, or set GODWIT_LAB_KUBERNETES (see deploy/lab/lab help)"

@@ -9,15 +9,35 @@ use godwit_protocol::neighbourhood::SUMMARY_PERIOD_MAX;
 use godwit_tests::genesis::Change;
 use godwit_tests::large::{agree, found, hear_each_other, metric};
 use godwit_tests::wait::LONG;
-use godwit_tests::{Node, artifacts};
+use godwit_tests::{Mesh, Node, artifacts};
 
 use godwit_tests::registrar;
 
 /// Two more than all pairs of which connect.
 const SITES: usize = 19;
 
+/// The four validators, and half of the members.
+const SURVIVORS: usize = SITES - (SITES - 4) / 2;
+
 #[test]
 fn sites_with_few_connections_know_all_others_and_follow_the_ledger_when_their_neighbours_die() -> Result<()> {
+    lose_half_of_the_members().map(drop)
+}
+
+#[test]
+fn the_survivors_learn_who_is_down_and_the_others_catch_up_when_they_return() -> Result<()> {
+    let mesh = lose_half_of_the_members()?;
+    let (survivors, victims) = mesh.nodes.split_at(SURVIVORS);
+    // A victim that fewer than two survivors have as a neighbour counts as up until it has missed two summaries.
+    let two_summaries = Duration::from_millis(2 * SUMMARY_PERIOD_MAX.0);
+    mesh.until("the survivors know who is down", LONG + two_summaries, |_| hear_each_other(survivors))?;
+
+    victims.iter().try_for_each(Node::start)?;
+    mesh.until("the others have caught up", LONG, |mesh| agree(&mesh.nodes))?;
+    mesh.until("every site hears all others again", LONG, |mesh| hear_each_other(&mesh.nodes))
+}
+
+fn lose_half_of_the_members() -> Result<Mesh> {
     let dir = artifacts::scratch("large")?;
     let mesh = found(&dir, 4, SITES, &[], &[])?;
     mesh.nodes.iter().try_for_each(Node::start)?;
@@ -33,17 +53,11 @@ fn sites_with_few_connections_know_all_others_and_follow_the_ledger_when_their_n
     mesh.until("every site has the block", LONG, |mesh| agree(&mesh.nodes))?;
 
     // Half of the members die, and with them most feeders and neighbours of the others.
-    let (survivors, victims) = mesh.nodes.split_at(SITES - members.len() / 2);
+    let (survivors, victims) = mesh.nodes.split_at(SURVIVORS);
     victims.iter().try_for_each(Node::kill)?;
     Change::admit(&dir, "second")?.commit(&mesh, validators)?;
     mesh.until("the survivors have the next block", LONG, |_| agree(survivors))?;
-    // A victim that fewer than two survivors have as a neighbour counts as up until it has missed two summaries.
-    let two_summaries = Duration::from_millis(2 * SUMMARY_PERIOD_MAX.0);
-    mesh.until("the survivors know who is down", LONG + two_summaries, |_| hear_each_other(survivors))?;
-
-    victims.iter().try_for_each(Node::start)?;
-    mesh.until("the others have caught up", LONG, |mesh| agree(&mesh.nodes))?;
-    mesh.until("every site hears all others again", LONG, |mesh| hear_each_other(&mesh.nodes))
+    Ok(mesh)
 }
 
 /// The other sites answer that they have another operator.
