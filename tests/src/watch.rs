@@ -5,7 +5,8 @@
 //! millisecond wherever a copy runs, and the kernel counts the wake-ups, so the check asks no site, engine or client.
 
 use std::collections::BTreeMap;
-use std::fs;
+use std::fs::{self, File};
+use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
@@ -29,8 +30,9 @@ const AT_ONCE: Duration = Duration::from_millis(20);
 /// is captured, restored or killed may have, too, but not for two looks on end.
 const AWAKE: u64 = 20;
 
-/// Sites by their names, and the directories where the kernel shows their processes.
-type Sites = Arc<Mutex<BTreeMap<String, PathBuf>>>;
+/// Each site's `/proc`, kept open: its path has the pid of the site's init, which another process may get after a power cut.
+type Directories = BTreeMap<String, Arc<File>>;
+type Sites = Arc<Mutex<Directories>>;
 
 /// A thread that looks until this goes, or until it has seen two copies.
 pub struct Watch {
@@ -44,6 +46,8 @@ pub struct Watch {
 struct Looks {
     sites: Sites,
     searched: Option<Instant>,
+    /// Keeps the paths of the last search valid.
+    directories: Directories,
     /// By the container's host name, which is the same everywhere, and by site.
     copies: BTreeMap<(String, String), Running>,
 }
@@ -62,9 +66,10 @@ impl Watch {
     /// Begins to look at sites: their names, and where their `/proc` is.
     pub fn over(sites: Vec<(String, PathBuf)>) -> Self {
         let (stop, seen) = (Arc::new(AtomicBool::new(false)), Arc::new(OnceLock::new()));
-        let sites: Sites = Arc::new(Mutex::new(sites.into_iter().collect()));
+        let sites: Sites = Arc::new(Mutex::new(sites.into_iter().filter_map(opened).collect()));
         let (stopped, told) = (Arc::clone(&stop), Arc::clone(&seen));
-        let mut looks = Looks { sites: Arc::clone(&sites), searched: None, copies: BTreeMap::new() };
+        let mut looks =
+            Looks { sites: Arc::clone(&sites), searched: None, directories: BTreeMap::new(), copies: BTreeMap::new() };
         let thread = thread::spawn(move || {
             while !stopped.load(Ordering::Relaxed) && told.get().is_none() {
                 if let Some(twins) = looks.look() {
@@ -79,7 +84,7 @@ impl Watch {
 
     /// A site was started anew: where its `/proc` is now.
     pub fn is_at(&self, site: &str, processes: PathBuf) {
-        self.sites.lock().unwrap_or_else(PoisonError::into_inner).insert(site.to_owned(), processes);
+        self.sites.lock().unwrap_or_else(PoisonError::into_inner).extend(opened((site.to_owned(), processes)));
     }
 
     /// Which container ran twice, where and when, if one did.
@@ -117,9 +122,9 @@ impl Looks {
 
     fn search(&mut self) {
         self.copies.values_mut().for_each(|copy| copy.processes.clear());
-        let sites = self.sites.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        for (site, processes) in sites {
-            for process in numbered(&processes) {
+        self.directories.clone_from(&self.sites.lock().unwrap_or_else(PoisonError::into_inner));
+        for (site, directory) in &self.directories {
+            for process in numbered(&Path::new("/proc/self/fd").join(directory.as_raw_fd().to_string())) {
                 // What cannot be read has ended. Not its arguments: a page of its memory may still be on its way.
                 let read = |file: &str| fs::read_to_string(process.join(file)).unwrap_or_default();
                 if read("comm").trim_end() == PROGRAM {
@@ -148,6 +153,11 @@ impl Running {
         self.looks = if awake >= AWAKE { self.looks + 1 } else { 0 };
         self.waits = waits;
     }
+}
+
+/// Opens a site's `/proc`; none if the site is down.
+fn opened((site, processes): (String, PathBuf)) -> Option<(String, Arc<File>)> {
+    Some((site, Arc::new(File::open(processes).ok()?)))
 }
 
 /// What the kernel shows in this directory by number: processes, or threads.
@@ -225,7 +235,12 @@ mod tests {
         let (source, target) = (Alone::start()?, Alone::start()?);
         target.signal(Signal::SIGSTOP)?;
         let site = |name: &str, copy: &Alone| (name.to_owned(), copy.dir.path().to_owned());
-        let watch = Watch::over(vec![site("s1", &source), site("s2", &target)]);
+        // The path of a site without power comes to lead to another site, as a reused pid does.
+        let reused = source.dir.path().join("reused");
+        fs::create_dir(&reused)?;
+        let watch = Watch::over(vec![site("s1", &source), site("s2", &target), ("s3".to_owned(), reused.clone())]);
+        fs::remove_dir(&reused).and_then(|()| symlink(source.dir.path(), &reused))?;
+        thread::sleep(SEARCH);
         let quiet = |what: &str| -> Result<()> {
             // Some looks.
             thread::sleep(PAUSE * 8);
