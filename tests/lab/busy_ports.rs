@@ -1,10 +1,14 @@
 //! Clients that open up to 3,200 connections a second through a site's port, while its container moves. A slow machine reaches
-//! fewer; the tests print how many.
+//! fewer; the tests print how many. Such clients soon use their ports again.
 
-use anyhow::{Result, ensure};
+use std::io::{BufRead, BufReader};
+use std::process::Stdio;
+
+use anyhow::{Context, Result, ensure};
 use godwit_tests::Mesh;
 use godwit_tests::artifacts::run;
 use godwit_tests::genesis::Settings;
+use godwit_tests::lab::Site;
 use godwit_tests::mesh::Load;
 use godwit_tests::wait::LONG;
 use godwit_tests::workload::{Workload, load_image};
@@ -21,6 +25,47 @@ fn no_connection_through_a_published_port_fails_in_thirty_moves() -> Result<()> 
 #[test]
 fn no_connection_through_an_entry_port_fails_in_thirty_moves() -> Result<()> {
     moves_under_load(Load::new("busy", 8).with("--publish", "8080:8080").with("--publish-at", "all"))
+}
+
+/// Uses each of two ports towards one site, and later towards the other. Asks again on the later connections when its input ends.
+const REUSING_CLIENT: &str = "
+import http.client, socket, sys, time
+def ask(connection, then):
+    connection.request('GET', '/', headers={'Connection': then})
+    assert connection.getresponse().read()
+def dial(port, site):
+    connection = http.client.HTTPConnection(site)
+    connection.sock = socket.socket()
+    connection.sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    connection.sock.settimeout(60)
+    connection.sock.bind(('', port))
+    connection.sock.connect((site, 8080))
+    return connection
+for port, site in enumerate(sys.argv[1:], 20000): ask(dial(port, site), 'close')
+time.sleep(12)  # A site remembers the address that a closed connection has dialled for 10 s.
+kept = [dial(port, site) for port, site in enumerate(sys.argv[:0:-1], 20000)]
+for connection in kept: ask(connection, 'keep-alive')
+print(flush=True)
+sys.stdin.read()
+for connection in kept: ask(connection, 'close')
+";
+
+#[test]
+fn a_connection_survives_a_move_after_its_port_was_used_towards_another_site() -> Result<()> {
+    let mesh = Mesh::joined_in_lab(&[], &[Settings::default(), Settings::default()])?;
+    let sites = [1, 2].map(|number| mesh.node(number).site());
+    let load = Load::new("web", 4).with("--publish", "8080:8080").with("--publish-at", "all");
+    mesh.deploy(mesh.node(1), mesh.node(1), &load)?;
+    for site in sites {
+        mesh.until("the port answers", LONG, |_| Workload::published_at(site)?.count())?;
+    }
+    let mut client = sites[0].lab().backbone("python3");
+    client.args(["-c", REUSING_CLIENT]).args(sites.map(Site::address));
+    let mut client = client.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
+    BufReader::new(client.stdout.take().context("no output")?).read_line(&mut String::new())?;
+    mesh.moves_and_settles("web", "s1", "s2")?;
+    ensure!(client.wait()?.success(), "the client has failed");
+    Ok(())
 }
 
 /// The clients dial the first site. The container leaves it, returns to it, and moves past it.

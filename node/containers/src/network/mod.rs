@@ -52,6 +52,7 @@ pub(super) mod setup;
 pub(super) mod shared_namespace;
 pub(super) mod syn_hold;
 pub(super) mod sysctl;
+mod time_wait;
 pub mod tunnel;
 pub(super) mod unanswered;
 pub(super) mod upkeep;

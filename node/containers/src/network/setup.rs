@@ -22,6 +22,9 @@ pub(crate) async fn configure_host(range: Range, chain: &str) -> Result<(), Erro
         sysctl::set(&format!("net/ipv4/conf/{interface}/rp_filter"), "0")?;
     }
     route_bridged_frames(range).await?;
+    if let Err(error) = super::time_wait::install(range).await {
+        tracing::warn!(%error, "cannot shorten TIME-WAIT in conntrack: a move may reset a connection that reuses a port");
+    }
     // Not every kernel looks up routes for its firewall (NFT_FIB_INET).
     if let Err(error) = fin_rst_filter::install().await {
         tracing::warn!(%error, "cannot install the FIN/RST filter: killing a restored container before it resumes closes its connections");
