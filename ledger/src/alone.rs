@@ -48,7 +48,10 @@ pub fn doubt(state: &State, me: &SiteId, journal: &[JournalEntry], container: &C
             JournalEntry::Yield(body) if !has_passed(body.offer, body.attempt) => {
                 return Some(Doubt::Leaving(body.offer));
             }
-            JournalEntry::Receipt { .. } | JournalEntry::Resume { .. } | JournalEntry::Abort { .. } => {
+            JournalEntry::Receipt { .. }
+            | JournalEntry::Resume { .. }
+            | JournalEntry::EarlyResume { .. }
+            | JournalEntry::Abort { .. } => {
                 return Some(Doubt::Arriving(entry.offer()));
             }
             _ => {}

@@ -11,6 +11,7 @@ mod clients;
 mod clock;
 mod constraints;
 mod containers;
+mod early;
 mod evidence;
 mod fleet_members;
 mod fleets;
@@ -120,9 +121,9 @@ impl Work {
             Message::Offer(offer) => self.offer(author, OfferId::from(*id), offer),
             Message::Bid(bid) => self.bid(author, bid),
             Message::Decline(decline) => self.decline(author, decline),
-            Message::Ready(ready) => self.ready(ready),
+            Message::Ready(ready) => self.ready(ready, message.attributes()),
             Message::Receipt(receipt) => self.receipt(author, receipt),
-            Message::Abort(abort) => self.abort(abort),
+            Message::Abort(abort) => self.abort(abort, message.attributes()),
             Message::Done(done) => self.done(done),
             Message::Reclaim(reclaim) => self.reclaim(reclaim),
             Message::Membership(membership) => self.membership(membership),
@@ -301,7 +302,7 @@ impl Work {
         let next = (auction.attempt.saturating_add(1)..)
             .map_while(|attempt| award.winner(attempt).map(|winner| (attempt, winner)))
             .find(|(_, winner)| self.may_have(&auction.body.container, winner));
-        match next {
+        match next.filter(|_| !self.state.is_recalled(&offer)) {
             Some((attempt, winner)) => {
                 let auction = self.change_auction(&offer);
                 (auction.attempt, auction.phase) = (attempt, Phase::Awarded);

@@ -44,11 +44,17 @@ pub enum Bug {
     IgnoreConstraints,
     /// After a reboot, a site without a quorum starts a container for which it has journaled a `Yield`.
     ReviveAfterYield,
+    /// A source whose wait for an early `Receipt` times out ends the attempt as if it had never yielded, and resumes.
+    ResumeOnTimeout,
+    /// A site signs its refusal of an attempt that may be early without a journal entry.
+    RefusalNotJournaled,
+    /// The ledger ends an early attempt when a changed constraint excludes its winner.
+    ConstraintEndsEarlyAttempt,
 }
 
 impl Bug {
     /// All of them.
-    pub const ALL: [Self; 19] = [
+    pub const ALL: [Self; 22] = [
         Self::SpeakBeforeSync,
         Self::ReceiptTwice,
         Self::QuorumOffByOne,
@@ -68,6 +74,9 @@ impl Bug {
         Self::EvictEarly,
         Self::IgnoreConstraints,
         Self::ReviveAfterYield,
+        Self::ResumeOnTimeout,
+        Self::RefusalNotJournaled,
+        Self::ConstraintEndsEarlyAttempt,
     ];
 }
 

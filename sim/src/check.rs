@@ -240,7 +240,8 @@ impl Checker {
         let known = witness.state().container(&id);
         let owner = known.map(|known| known.owner);
         // It may have another key in the ledger before it has seen so itself.
-        if !owner.is_some_and(|owner| hosts[at].is_known_as(owner)) {
+        let taker = known.and_then(|known| witness.state().taker(&known.open?));
+        if !owner.into_iter().chain(taker).any(|site| hosts[at].is_known_as(site)) {
             return refuse(format!("{id:?} runs at site {at} by {action:?}, but its owner is {owner:?}"));
         }
         if known.is_some_and(|known| known.register.profile.kind == Kind::Stateless) {

@@ -98,6 +98,8 @@ pub struct Host {
     pub(crate) fleets: FleetHost,
     /// The setting `return_after_drain`.
     pub(crate) wants_back: bool,
+    /// Whether it consents to early handoffs.
+    pub(crate) hands_over_early: bool,
     /// The highest sequence number of its gossip. A node continues above it too, even if its clock was set back.
     gossiped: u64,
     config: Config,
@@ -151,6 +153,7 @@ impl Host {
             alone: Alone::default(),
             fleets: FleetHost::default(),
             wants_back: false,
+            hands_over_early: false,
             gossiped: 0,
             config,
             installed: None,
@@ -191,6 +194,7 @@ impl Host {
         if let Some(capabilities) = &self.running {
             site = site.with_capabilities(capabilities.clone()).with_returns(self.wants_back);
             site = site.with_coverage(self.coverage.clone()).with_mobility(Mobility::Predictive);
+            site = site.with_early_handoffs(self.hands_over_early);
         }
         let (forgot, archives) = (self.disk.forgot, self.retain.is_none());
         let config = replica::Config { forgot, archives, ..replica::Config::new(self.key.clone()) };

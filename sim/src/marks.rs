@@ -307,6 +307,16 @@ marks! {
     FirstSiteForgotten = "first-site-forgotten",
     /// A drained container returned to its first site.
     ReturnedAfterDrain = "returned-after-drain",
+
+    // Early handoffs.
+    /// A target resumed a container before its `Receipt`.
+    ResumedEarly = "resumed-early",
+    /// A party refused an attempt that the ledger had recalled.
+    RecallRefused = "recall-refused",
+    /// The ledger took the `Receipt` of a recalled attempt.
+    ReceiptBeatsRecall = "receipt-beats-recall",
+    /// An operator reclaimed a container between an early `Ready` and its `Receipt`.
+    ReclaimedEarly = "reclaimed-early",
 }
 
 /// How often each was reached.

@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::str::FromStr;
 
 use godwit_protocol::Millis;
+use godwit_protocol::container::Mode;
 use rand::rngs::ChaCha8Rng;
 use rand::{RngExt, SeedableRng};
 
@@ -35,6 +36,9 @@ pub const SLEEP_SEEDS: u64 = 4_000_000_000;
 
 /// From this seed on, sites reboot in turn, and drained containers return.
 pub const REBOOT_SEEDS: u64 = 5_000_000_000;
+
+/// In each billion seeds, those from this one on have early handoffs.
+pub const EARLY_SEEDS: u64 = 500_000_000;
 
 /// One run.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -250,7 +254,7 @@ impl Plan {
     pub const fn rollout(&self) -> Rollout {
         match self.seed % 3 {
             _ if self.protected || self.seed >= ALONE_SEEDS => Rollout::Newest,
-            0 if self.seed < BOUNDED_SEEDS => Rollout::FirstRelease,
+            0 if self.seed < EARLY_SEEDS => Rollout::FirstRelease,
             0 | 1 => Rollout::Newest,
             _ => Rollout::Upgrade,
         }
@@ -269,6 +273,16 @@ impl Plan {
     /// Whether its seed is one of the [`FLEET_SEEDS`]. A run with protected containers has no fleets.
     pub(crate) const fn has_fleets(&self) -> bool {
         self.seed >= FLEET_SEEDS && self.seed < SLEEP_SEEDS && !self.protected
+    }
+
+    /// Whether its seed is one of the [`EARLY_SEEDS`].
+    pub(crate) const fn has_early_handoffs(&self) -> bool {
+        self.seed % (2 * EARLY_SEEDS) >= EARLY_SEEDS
+    }
+
+    /// The mode of a stateful container. With early handoffs, four runs in five have only one that allows them.
+    pub(crate) const fn mode(&self, usual: Mode) -> Mode {
+        if self.has_early_handoffs() && !self.seed.is_multiple_of(5) { Mode::Hybrid } else { usual }
     }
 
     pub(crate) const fn has_sleepers(&self) -> bool {

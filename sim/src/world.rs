@@ -25,6 +25,7 @@ use crate::witness::Witness;
 mod alone;
 mod clocks;
 mod constraints;
+mod early;
 mod engines;
 mod failover;
 mod fate;
@@ -102,7 +103,7 @@ enum Happening {
     /// A disk fills up, or has room again.
     Fill(usize, bool),
     /// An operator takes a container back.
-    Reclaim(OfferId),
+    Reclaim(OfferId, SiteId),
     /// Operators change the membership until it is so.
     Reform(Box<Change>),
     /// A site that lies does so.
@@ -258,6 +259,7 @@ pub struct World {
     deployments: pending::Deployments,
     lost_quorum: lost_quorum::LostQuorum,
     lost_sites: lost_sites::LostSites,
+    early: early::EarlyAttempts,
     /// The changes of validators that the mesh has made by itself.
     seat_changes: u32,
     hasher: blake3::Hasher,
@@ -399,7 +401,7 @@ impl World {
             }
             Happening::Clock(at, off) => self.step_clock(at, off),
             Happening::Rebuild(at) => self.rebuild(at),
-            Happening::Reclaim(offer) => self.reclaim(offer),
+            Happening::Reclaim(offer, taker) => self.reclaim(offer, taker),
             Happening::Reform(change) => self.reform(change),
             Happening::Lie(at) => self.lie(at),
             Happening::Probe(at, retire) => self.probe(at, retire),
@@ -499,7 +501,7 @@ impl Happening {
             Self::Press(at, base) => put(13, &[*at], &base.0.to_le_bytes()),
             Self::Block(from, to, blocked) => put(14, &[*from, *to], &[u8::from(*blocked)]),
             Self::Fill(at, full) => put(15, &[*at], &[u8::from(*full)]),
-            Self::Reclaim(offer) => put(16, &[], &offer.0),
+            Self::Reclaim(offer, _) => put(16, &[], &offer.0),
             Self::Reform(change) => put(17, &[], format!("{change:?}").as_bytes()),
             Self::Lie(at) => put(18, &[*at], &[]),
             Self::Probe(at, retire) => put(19, &[*at], &[u8::from(*retire)]),

@@ -7,7 +7,7 @@ use godwit_protocol::Millis;
 use godwit_protocol::planted::{Bug, plant};
 use godwit_sim::byzantine::Behaviour;
 use godwit_sim::campaign::run;
-use godwit_sim::plan::ALONE_SEEDS;
+use godwit_sim::plan::{ALONE_SEEDS, EARLY_SEEDS};
 use godwit_sim::shrink::shrink;
 use godwit_sim::{Faults, Plan};
 use parking_lot::Mutex;
@@ -22,17 +22,22 @@ const MAX_SEEDS: usize = 2_000;
 /// there, and the test prints the seed to put here.
 const fn known_seed(bug: Bug) -> u64 {
     match bug {
-        Bug::ApproveWithoutWaiting | Bug::IgnoreConstraints => 1,
+        Bug::IgnoreConstraints => 1,
+        Bug::ApproveWithoutWaiting => 3,
         Bug::CrashThaws => 5,
-        Bug::ResumeWithoutAbort | Bug::ClockOfReproposals | Bug::DoneBeforeFilled => 6,
+        Bug::ResumeWithoutAbort | Bug::ClockOfReproposals => 6,
+        Bug::DoneBeforeFilled => 7,
         Bug::EvictEarly => 23,
         Bug::StaleYield => 30,
-        Bug::ForgetGrants => 42,
-        Bug::LeaseFromAnswer => 95,
-        Bug::ActOnLostLedger => 96,
-        Bug::TakeoverAfterAlive => 107,
-        Bug::QuorumOffByOne => 143,
-        Bug::ReviveAfterYield => ALONE_SEEDS + 6,
+        Bug::ForgetGrants => 48,
+        Bug::LeaseFromAnswer => 121,
+        Bug::ActOnLostLedger => 105,
+        Bug::TakeoverAfterAlive => 109,
+        Bug::QuorumOffByOne => 209,
+        Bug::ReviveAfterYield => ALONE_SEEDS + 55,
+        Bug::ResumeOnTimeout => EARLY_SEEDS + 13,
+        Bug::RefusalNotJournaled => EARLY_SEEDS + 15,
+        Bug::ConstraintEndsEarlyAttempt => EARLY_SEEDS + 2,
         _ => 0,
     }
 }
@@ -57,7 +62,7 @@ fn every_planted_bug_is_caught() {
                 // Few other faults, which would delay a takeover until any lease has ended.
                 let faults = Faults { crash: 1, ..Faults::NONE };
                 Plan { protected, sites: 4, active: Millis(40_000), ..Plan::new(seed, faults) }
-            } else if bug == Bug::IgnoreConstraints {
+            } else if matches!(bug, Bug::IgnoreConstraints | Bug::ConstraintEndsEarlyAttempt) {
                 Plan { liars: vec![(4, Behaviour::Trespasser)], ..Plan::new(seed, Faults::NONE) }
             } else if bug == Bug::ReviveAfterYield {
                 Plan::drawn(seed)

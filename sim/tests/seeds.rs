@@ -4,7 +4,7 @@ use godwit_protocol::Millis;
 use godwit_sim::byzantine::Behaviour;
 use godwit_sim::campaign::{Total, Until, campaign};
 use godwit_sim::marks::Mark;
-use godwit_sim::plan::{ALONE_SEEDS, BOUNDED_SEEDS, FLEET_SEEDS, REBOOT_SEEDS, Rollout, SLEEP_SEEDS};
+use godwit_sim::plan::{ALONE_SEEDS, BOUNDED_SEEDS, EARLY_SEEDS, FLEET_SEEDS, REBOOT_SEEDS, Rollout, SLEEP_SEEDS};
 use godwit_sim::world::Traffic;
 use godwit_sim::{Faults, Plan, Summary, World};
 
@@ -39,6 +39,14 @@ fn without_faults_every_award_is_handed_over() {
 fn promises_hold_on_a_sample_of_seeds() {
     let total = all(0, 12, |seed| Plan { protected: seed % 4 == 1, ..Plan::drawn(seed) });
     assert!(total.received > 20, "{total:?}");
+}
+
+#[test]
+fn early_handoffs_keep_one_copy_on_a_sample_of_seeds() {
+    for first in [EARLY_SEEDS, ALONE_SEEDS + EARLY_SEEDS] {
+        let total = all(first, 4, Plan::drawn);
+        assert!(total.marks.count(Mark::ResumedEarly) > 0, "{total:?}");
+    }
 }
 
 #[test]

@@ -7,6 +7,7 @@ use godwit_protocol::attributes::Attributes;
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::constraints::{Constraints, Exclusion, HostBound};
 use godwit_protocol::operator::Realm;
+use godwit_protocol::planted::{self, Bug};
 use godwit_protocol::policy::facts::MAX_OMISSIONS;
 use godwit_protocol::record::bid::Reason;
 use godwit_protocol::version::CONSTRAINT_RULES;
@@ -112,14 +113,16 @@ impl Work {
         }
     }
 
-    /// Ends the attempt of an excluded winner, and the roles of excluded standbys.
+    /// Ends or recalls the attempt of an excluded winner, and ends the roles of excluded standbys.
     pub(super) fn enforce(&mut self, id: ContainerId) {
         let (id, is_free) = (self.state.leader(&id), self.state.group_constraints(&id).is_empty());
         let Some(known) = self.state.container(&id).filter(|_| !is_free) else { return };
         let (owner, open) = (known.owner, known.open);
         let auction = open.and_then(|offer| self.state.offer(&offer)).filter(|its| its.phase != Phase::Received);
         let exclusion = auction.and_then(|auction| self.state.exclusion(&id, &auction.winner()?));
-        if let Some((offer, exclusion)) = open.zip(exclusion) {
+        if let Some((offer, exclusion)) = open.zip(exclusion)
+            && (planted::is(Bug::ConstraintEndsEarlyAttempt) || !self.recall(offer))
+        {
             self.pass(offer, Reason::Failed(Text::clipped(&exclusion.to_string())));
         }
         // An excluded site may have the only copy of a container that is down. It keeps that, and cannot take the container.

@@ -21,7 +21,8 @@ impl Work {
         if auction.phase == Phase::Ready && !is_renewable { Err(Refusal::AlreadyReady) } else { Ok(()) }
     }
 
-    pub(super) fn ready(&mut self, ready: &Ready) {
+    pub(super) fn ready(&mut self, ready: &Ready, attributes: &Attributes) {
+        self.agree_on_order(ready.offer, attributes);
         self.change_auction(&ready.offer).phase = Phase::Ready;
         self.events.push(Event::Readied { offer: ready.offer, attempt: ready.attempt });
     }
@@ -35,7 +36,10 @@ impl Work {
             }
             checked => checked?,
         };
-        self.state.check_allowed(&auction.body.container, author)?;
+        // The winner of an early attempt was allowed at its `Ready`, and may run the container already.
+        if self.state.early_attempt(&offer).is_none() {
+            self.state.check_allowed(&auction.body.container, author)?;
+        }
         self.check_no_doubt(author, offer, attempt)?;
         let current = self.offered(auction).epoch;
         let yielded = &receipt.yielded;
@@ -77,6 +81,7 @@ impl Work {
             _ if !is_source => Err(Refusal::WinnerDeclines),
             (Phase::Bidding, Then::Next) => Err(Refusal::NotAwarded),
             _ if attributes.has::<NeverYielded>() => Ok(()),
+            _ if self.state.is_recalled(&abort.offer) => Err(Refusal::NoChange),
             _ => self.check_no_doubt(author, abort.offer, abort.attempt),
         }
     }
@@ -87,7 +92,10 @@ impl Work {
         doubts.find(|doubt| doubt.site != *author).map_or(Ok(()), |doubt| Err(Refusal::InDoubt(doubt.site)))
     }
 
-    pub(super) fn abort(&mut self, abort: &Abort) {
+    pub(super) fn abort(&mut self, abort: &Abort, attributes: &Attributes) {
+        if !attributes.has::<NeverYielded>() && self.recall(abort.offer) {
+            return;
+        }
         match (self.auction(&abort.offer).expect("was checked").phase, abort.then) {
             (Phase::Received, _) => self.take_back(&abort.offer, false),
             (_, Then::Next) => self.pass(abort.offer, abort.reason.clone()),
@@ -121,7 +129,7 @@ impl Work {
         if auction.source != *author {
             return Err(Refusal::NotTheSource);
         }
-        if auction.phase != Phase::Received {
+        if auction.phase != Phase::Received && !self.state.is_recalled(&reclaim.offer) {
             return Err(Refusal::NotReceived);
         }
         let consent = ReclaimApproval { offer: reclaim.offer, epoch: self.offered(auction).epoch };
@@ -152,7 +160,7 @@ impl Work {
         if auction.phase == Phase::Received { Err(Refusal::AlreadyReceived) } else { Ok(auction) }
     }
 
-    /// The offer ends after its receipt: the source owns the container again.
+    /// Ends an offer whose winner had the container, or may have had it: the source owns it in a new epoch.
     fn take_back(&mut self, offer: &OfferId, possible_loss: bool) {
         let auction = self.clear(offer);
         let (container, owner) = (auction.body.container, auction.source);

@@ -18,7 +18,7 @@ use godwit_protocol::{ContainerId, Epoch, Event, Hash, RecordId, Signed, SiteId}
 use super::Work;
 use crate::quorum::Quorum;
 use crate::refusal::Refusal;
-use crate::state::{FormerValidators, Leftover, Phase, Standing, State, TakenOver, VolumeStatus};
+use crate::state::{FormerValidators, Leftover, Standing, State, TakenOver, VolumeStatus};
 
 /// Older sets are merged into one that no record can end.
 const FORMER_SETS_MAX: usize = 16;
@@ -72,8 +72,8 @@ impl State {
     /// The containers that `Abandon` takes from a site, each with the site that starts it anew.
     #[must_use]
     pub fn abandoned(&self, site: SiteId, restart: bool) -> Vec<(ContainerId, Option<SiteId>)> {
-        // The source of a handoff has the container's state, and reclaims it.
-        let is_received = |open| self.offer(&open).is_some_and(|auction| auction.phase == Phase::Received);
+        // The other party has the container's state: a source reclaims it, and the winner of an early attempt may run it.
+        let is_taken = |open| self.taker(&open).is_some();
         let home_of = |id: &ContainerId| self.home(id).filter(|_| self.fleet_of(id).is_none()).map(|home| home.site);
         let heir = |id: &ContainerId| {
             let is_able =
@@ -83,7 +83,7 @@ impl State {
             let restart = restart && !self.group_members(id).iter().any(|member| self.needs_volumes(member));
             home_of(id).filter(|home| restart && is_able(home) && is_common(home) && self.allows(id, home))
         };
-        let owned = self.containers().filter(|(_, known)| known.owner == site && !known.open.is_some_and(is_received));
+        let owned = self.containers().filter(|(_, known)| known.owner == site && !known.open.is_some_and(is_taken));
         let members = owned.filter(|(id, _)| self.leader(id) == **id).flat_map(|(id, _)| self.group_members(id));
         // Its fleet starts a replica anew.
         let is_replica = |id: &ContainerId| {

@@ -10,6 +10,7 @@ mod clock;
 mod clusters;
 mod constraints;
 mod containers;
+mod early;
 mod every_record;
 mod evidence;
 mod fleets;

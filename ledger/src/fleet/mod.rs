@@ -27,7 +27,7 @@ use godwit_protocol::{Address, ClientId, ContainerId, FleetId, Millis, SiteId, T
 use serde::{Deserialize, Serialize};
 
 use crate::alone::LISTEN;
-use crate::state::{Phase, State};
+use crate::state::State;
 pub(crate) use bidding::Bidding;
 pub use budget::{Condition, Shortage};
 pub use duties::{Duty, Lane, LocalView, duties};
@@ -273,6 +273,5 @@ impl Fleet {
 
 /// Whether a container's handoff lacks its `Done`. Its source then has a copy, which only a reclaim may resume or end.
 fn awaits_source(state: &State, id: &ContainerId) -> bool {
-    let open = state.container(id).and_then(|known| state.offer(&known.open?));
-    open.is_some_and(|auction| auction.phase == Phase::Received)
+    state.container(id).and_then(|known| state.taker(&known.open?)).is_some()
 }

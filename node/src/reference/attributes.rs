@@ -48,7 +48,7 @@ fn rows_of(file: &str) -> Vec<(u16, [String; 5])> {
     let rows: Vec<_> = source.split("\nimpl Tag for ").skip(1).filter_map(|rest| row(file, &source, rest)).collect();
     assert!(
         rows.len() == source.matches(TAG).count(),
-        "{file}: each tag needs a documented struct, and a top-level `impl Tag for` with literal constants"
+        "{file}: each tag needs a documented type, and a top-level `impl Tag for` with literal constants"
     );
     rows
 }
@@ -62,7 +62,8 @@ fn row(file: &str, source: &str, implementation: &str) -> Option<(u16, [String; 
 
     let lines: Vec<&str> = source.lines().collect();
     let [named, tuple, unit] = [" {", "(", ";"].map(|end| format!("struct {name}{end}"));
-    let at = lines.iter().position(|line| line.ends_with(&named) || line.contains(&tuple) || line.ends_with(&unit))?;
+    let ends = [named, unit, format!("enum {name} {{")];
+    let at = lines.iter().position(|line| line.contains(&tuple) || ends.iter().any(|end| line.ends_with(end)))?;
     let fields = if lines[at].ends_with('{') { field_names(&lines[at + 1..]) } else { String::new() };
     let link = format!("[`{name}`](../../{file})");
     Some((tag, [tag.to_string(), link, critical.to_owned(), doc_comment(&lines[..at])?, fields]))

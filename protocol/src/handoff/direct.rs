@@ -38,4 +38,6 @@ pub enum DirectMessage {
     Failover(crate::protection::FailoverMessage),
     /// A site's capacity and announcement, for a neighbour in a large mesh. Needs rules 3.
     News(Box<crate::neighbourhood::News>),
+    /// A signal in an early attempt. Needs rules 5.
+    Early(super::early::EarlyMessage),
 }

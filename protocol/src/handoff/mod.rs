@@ -20,12 +20,15 @@
 //!
 //! An offer ahead of time waits between H4 and H5 until its client is at the winner, which renews its `Ready` meanwhile.
 //!
-//! Invariant: the target's copy runs its first instruction only after the ledger made the target the owner.
+//! Invariant: the target's copy runs its first instruction only after the ledger made the target the owner, or, in an [early]
+//! attempt, on the source's `Yield`.
 //! Invariant: the source resumes only from a journal without `Yield`, or on a committed end of the attempt.
 //! Invariant: the source keeps its copy until the target has reported that it has all of the state.
 //! Invariant: every commitment of a side is a [`JournalEntry`], which is on disk before the side acts on it.
 
 pub mod direct;
+#[doc(hidden)]
+pub mod early;
 pub mod files;
 pub mod manifest;
 pub mod source;
@@ -106,6 +109,22 @@ pub enum JournalEntry {
         /// The container: after a restart the ledger may have forgotten the offer.
         container: ContainerId,
     },
+    /// Either side: it never yields or resumes in this attempt of an offer that may be early.
+    Refusal {
+        /// The offer.
+        offer: OfferId,
+        /// The container: after a restart the ledger may have forgotten the offer.
+        container: ContainerId,
+        /// The attempt.
+        attempt: u32,
+    },
+    /// Target, in an early attempt: both [`Self::Receipt`] and [`Self::Resume`], in one sync.
+    EarlyResume {
+        /// The source's `Yield`.
+        yielded: Signed<Yield>,
+        /// The earliest time at which the container can have resumed.
+        at: Time,
+    },
 }
 
 impl JournalEntry {
@@ -118,9 +137,10 @@ impl JournalEntry {
             | Self::Resume { offer }
             | Self::Abort { offer }
             | Self::Renounce { offer, .. }
+            | Self::Refusal { offer, .. }
             | Self::Closed { offer } => *offer,
             Self::Yield(body) => body.offer,
-            Self::Receipt { yielded, .. } => yielded.body.offer,
+            Self::Receipt { yielded, .. } | Self::EarlyResume { yielded, .. } => yielded.body.offer,
         }
     }
 
@@ -128,9 +148,10 @@ impl JournalEntry {
     #[must_use]
     pub const fn container(&self) -> Option<ContainerId> {
         match self {
-            Self::Bid { container, .. } | Self::Freeze { container, .. } | Self::Renounce { container, .. } => {
-                Some(*container)
-            }
+            Self::Bid { container, .. }
+            | Self::Freeze { container, .. }
+            | Self::Renounce { container, .. }
+            | Self::Refusal { container, .. } => Some(*container),
             _ => None,
         }
     }
@@ -262,6 +283,8 @@ pub enum Input {
     Near,
     /// The source ends an offer ahead of time, unless it has frozen the container.
     Withdraw(Reason),
+    /// A signal in the current attempt. The caller has checked its sender.
+    Signal(early::Signal),
 }
 
 /// The ledger's view of an open offer, from which a side recovers after a restart.

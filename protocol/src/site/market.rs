@@ -15,7 +15,7 @@ use crate::bounded::{List, Text};
 use crate::container::Kind;
 use crate::effect::Effect;
 use crate::handoff::direct::DirectMessage;
-use crate::handoff::{JournalEntry, Open, Stage, Target};
+use crate::handoff::{JournalEntry, Open, Stage};
 use crate::id::{ContainerId, OfferId, SiteId};
 use crate::policy::{Departure, mobility, overload};
 use crate::record::Message;
@@ -224,7 +224,7 @@ impl Site {
         if waits {
             return vec![bid];
         }
-        self.targets.insert(open.id, Target::bid(now, self.config.me, open, &profile, self.config.patience));
+        self.targets.insert(open.id, self.target_for(now, open, &profile));
         vec![Effect::Journal(JournalEntry::Bid { offer: open.id, container: open.body.container }), bid]
     }
 
@@ -252,7 +252,7 @@ impl Site {
         // For an operator, the site stands by its bid if the container still fits.
         let renews = self.is_wanted_here(&open.body) && self.judge(now, open).is_ok();
         let promises = Vec::from_iter(renews.then_some(JournalEntry::Bid { offer: open.id, container: *container }));
-        let (target, effects) = Target::recover(now, self.config.me, open, &profile, &promises, self.config.patience);
+        let (target, effects) = self.target_for(now, open, &profile).rejoin(now, open, &promises);
         self.targets.insert(open.id, target);
         promises.into_iter().map(Effect::Journal).chain(effects).collect()
     }
@@ -341,6 +341,7 @@ impl Site {
         let files = self.describe_needs(now, &offer).iter().fold(files, Attributes::with);
         let size = Some(FileBytes(self.file_bytes(&offer.container))).filter(|size| size.0.0 > 0);
         let essential = size.iter().fold(files, Attributes::with);
+        let essential = self.early_consent(&offer.container, &essential).iter().fold(essential, Attributes::with);
         let essential = self.wanted_back(&offer).iter().fold(essential, Attributes::with);
         self.placement
             .stays

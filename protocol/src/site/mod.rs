@@ -12,9 +12,11 @@ mod deadline;
 mod departures;
 mod devices;
 mod early;
+mod early_handoffs;
 mod files;
 mod footprint;
 mod groups;
+mod handoffs;
 mod held;
 mod knowledge;
 mod links;
@@ -84,6 +86,7 @@ use crate::capacity::{Capacity, Platform, Share};
 use crate::constraints::SiteIdentity;
 use crate::effect::Effect;
 use crate::event::Event;
+use crate::handoff::early::EarlyMessage;
 use crate::handoff::yield_::Yield;
 use crate::handoff::{self, Action, Open, Outcome, Source, Target, Timeouts};
 use crate::id::{ClientId, ContainerId, OfferId, SiteId};
@@ -158,6 +161,8 @@ pub struct Site {
     alone: Alone,
     /// The offers whose journal entries were lost, with their containers.
     held: BTreeMap<OfferId, ContainerId>,
+    /// Whether this site consents to early handoffs.
+    hands_over_early: bool,
     /// Whether [`Site::recover`] has loaded the ledger's state.
     awake: bool,
 }
@@ -293,6 +298,8 @@ pub enum Input {
     Displace(ContainerId),
     /// The site is about to stop as planned.
     Stopping,
+    /// Another site's signal in an early attempt.
+    Early(SiteId, EarlyMessage),
 }
 
 /// The capacity that this site last gossiped, and its sequence number.
@@ -346,6 +353,7 @@ impl Site {
             returns: Returns::default(),
             alone: Alone::default(),
             held: BTreeMap::new(),
+            hands_over_early: false,
             awake: false,
         }
     }
@@ -397,6 +405,7 @@ impl Site {
                 let winner = self.offers.get(&offer).and_then(|open| open.award.as_ref()?.winner(attempt));
                 if winner == Some(from) { self.handoff(now, offer, handoff::Input::Preparing(attempt)) } else { vec![] }
             }
+            Input::Early(from, message) => self.signalled(now, from, message),
             Input::Taken(offer) => self.handoff(now, offer, handoff::Input::Taken),
             Input::Operator(wish) => self.wished(now, wish),
             Input::Heard { offer, source, body, expires } => self.heard_offer(now, offer, source, body, expires),
@@ -475,6 +484,7 @@ impl Site {
             parted.into_iter().flat_map(|offer| self.handoff(now, offer, handoff::Input::Parted)).collect();
         effects.extend(self.steer_all(now));
         let offers: Vec<OfferId> = self.sources.keys().chain(self.targets.keys()).copied().collect();
+        effects.extend(offers.iter().flat_map(|offer| self.follow_recall(now, *offer)));
         effects.extend(offers.into_iter().flat_map(|offer| self.handoff(now, offer, handoff::Input::Tick)));
         effects.extend(self.lapse(now));
         effects.extend(self.help_out(now));
@@ -488,42 +498,12 @@ impl Site {
         effects
     }
 
-    /// Passes an input to this site's state machine for a handoff. A site is never both its source and its target.
-    fn handoff(&mut self, now: Time, offer: OfferId, input: handoff::Input) -> Vec<Effect> {
-        let is_kept = self.sources.get(&offer).is_some_and(|source| self.is_kept_here(&source.container()));
-        let mut renounced = if is_kept { self.renounce_offer(now, offer) } else { vec![] };
-        let (mut effects, over) = if let Some(source) = self.sources.get_mut(&offer) {
-            let mut effects = source.step(now, input);
-            let over = source.is_over().then(|| source.container());
-            self.refuse_unfit_winner(now, &offer, &mut effects);
-            self.mark_aborts(&offer, &mut effects);
-            renounced.append(&mut effects);
-            (renounced, over)
-        } else {
-            // Check capacity only as a bidder: most handoffs are between other sites.
-            let open = self.offers.get(&offer).filter(|_| self.targets.contains_key(&offer));
-            let verdict = open.map(|open| self.judge(now, open));
-            let Some(target) = self.targets.get_mut(&offer) else { return vec![] };
-            let effects = target.step(now, input, || verdict.unwrap_or(Ok(())));
-            (effects, target.is_over().then(|| target.container()))
-        };
-        if let Some(container) = over {
-            self.sources.remove(&offer);
-            self.targets.remove(&offer);
-            // This handoff is cleaned up. Take up any bid for the same container that was committed meanwhile.
-            let offered = self.offers.values().map(|open| open.body.container);
-            for waiting in offered.filter(|id| self.may_concern(&container, id)).collect::<Vec<_>>() {
-                effects.extend(self.stand_by(now, &waiting));
-            }
-        }
-        effects
-    }
-
     fn committed(&mut self, now: Time, time: Time, event: Event) -> Vec<Effect> {
         self.note_group(&event);
         self.versions.note(&event);
         match event {
-            Event::OfferTagged { .. } | Event::Scored { .. } | Event::Excluded { .. } => return vec![],
+            Event::OfferTagged { offer, .. } => return self.follow_recall(now, offer),
+            Event::Scored { .. } | Event::Excluded { .. } => return vec![],
             Event::Amended { .. } => self.adopt_strategy(),
             _ => {}
         }
@@ -559,21 +539,6 @@ impl Site {
             effects.extend(container.iter().flat_map(|container| self.steer(now, container)));
         }
         effects
-    }
-
-    /// The state machine for an offer of this site, before the award.
-    fn source_for(&self, now: Time, id: OfferId, offer: &Offer) -> Source {
-        let memory = self.memory_before(&id, &offer.container, None);
-        Source::open(now, id, offer.container, offer.epoch, memory, self.config.patience)
-            .ahead_of_time(offer.approached().is_some())
-            .only_to(self.only_target(&id, offer))
-    }
-
-    /// How much of a container's memory its next owner pulls before the receipt.
-    fn memory_before(&self, offer: &OfferId, container: &ContainerId, winner: Option<SiteId>) -> Bytes {
-        let mode = |mode| self.offered_mode(offer, winner.map_or(mode, |winner| self.mode_towards(&winner, mode)));
-        let first = self.profile(container).filter(|profile| mode(profile.mode).completes_before_resume());
-        first.map_or(Bytes(0), |_| self.counted(container).memory)
     }
 
     fn epoch_of(&self, container: &ContainerId) -> Option<Epoch> {

@@ -74,7 +74,7 @@ impl Site {
         let is_party = open.bidders.contains(&self.config.me) || !ours.is_empty();
         let profile = self.target_profile(open).filter(|_| is_party && !self.is_busy(&open.body.container));
         let Some(profile) = profile else { return vec![] };
-        let (target, effects) = Target::recover(now, self.config.me, open, &profile, &ours, self.config.patience);
+        let (target, effects) = self.target_for(now, open, &profile).rejoin(now, open, &ours);
         self.targets.insert(offer, target);
         effects
     }
@@ -100,15 +100,14 @@ impl Site {
                     self.targets.insert(*offer, target);
                     effects.extend(wanted);
                 }
-                // This site owns the container, so the handoff ended with its `Done`.
-                JournalEntry::Bid { offer, .. } => {
-                    effects.push(Effect::Journal(JournalEntry::Closed { offer: *offer }))
-                }
-                // After a freeze, the source's cleanup closes the journal.
-                JournalEntry::Renounce { offer, .. } if !self.sources.contains_key(offer) => {
-                    effects.push(Effect::Journal(JournalEntry::Closed { offer: *offer }));
-                }
                 _ => {}
+            }
+        }
+        // The others need no cleanup: a source never froze, or a target owns the container, so the handoff ended with its `Done`.
+        for (index, offer) in ended.iter().map(JournalEntry::offer).enumerate() {
+            let is_first = ended[..index].iter().all(|earlier| earlier.offer() != offer);
+            if is_first && !self.sources.contains_key(&offer) && !self.targets.contains_key(&offer) {
+                effects.push(Effect::Journal(JournalEntry::Closed { offer }));
             }
         }
         effects

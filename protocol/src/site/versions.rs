@@ -53,7 +53,7 @@ pub(super) struct Versions {
     /// The containers that have a revision on trial.
     trials: BTreeSet<ContainerId>,
     /// The protected containers; of a group its leader.
-    protected: BTreeSet<ContainerId>,
+    pub(super) protected: BTreeSet<ContainerId>,
     /// This site's capabilities. If the host has set none, the site behaves like the first release.
     own: Option<Capabilities>,
     coverage: Option<Coverage>,

@@ -129,7 +129,11 @@ impl World {
             JournalEntry::Freeze { container, .. } if self.hosts[at].alone.pending.containers().contains(container) => {
                 return Err(Violation(format!("site {at} hands {container:?} over, which has a pending change")));
             }
-            JournalEntry::Freeze { .. } | JournalEntry::Yield(_) | JournalEntry::Resume { .. } => Some(at),
+            JournalEntry::Freeze { .. }
+            | JournalEntry::Yield(_)
+            | JournalEntry::Resume { .. }
+            | JournalEntry::EarlyResume { .. }
+            | JournalEntry::Refusal { .. } => Some(at),
             JournalEntry::Receipt { yielded, .. } => self.place(&yielded.author),
             _ => None,
         };

@@ -122,7 +122,7 @@ impl World {
     /// handed one over. Not more validators are lost than the mesh can bear.
     fn lose(&mut self) {
         let offers = self.witness.state().offers();
-        let received = offers.filter(|(_, auction)| auction.phase == godwit_ledger::state::Phase::Received);
+        let received = offers.filter(|(id, _)| self.witness.state().taker(id).is_some());
         let parties: Vec<_> = received
             .flat_map(|(_, auction)| [auction.winner(), Some(auction.source)])
             .filter(|site| self.may_lose(site))

@@ -58,6 +58,7 @@ impl World {
         for host in &mut hosts {
             host.retain = (!dice.chance(archives)).then_some(RETAINED);
             host.wants_back = plan.has_reboots();
+            host.hands_over_early = plan.has_early_handoffs() && dice.chance(9_000);
         }
         for host in hosts.iter_mut().filter(|_| plan.protected && plan.faults != Faults::NONE) {
             host.protection.drift = dice.below(41).cast_signed() - 20;
@@ -113,6 +114,7 @@ impl World {
             deployments: super::pending::Deployments::default(),
             lost_quorum: super::lost_quorum::LostQuorum::default(),
             lost_sites: super::lost_sites::LostSites::default(),
+            early: super::early::EarlyAttempts::default(),
             seat_changes: 0,
             hasher: blake3::Hasher::new(),
             trace: with_trace.then(Vec::new),
@@ -147,7 +149,7 @@ impl World {
             let kind = if index % STATELESS == STATELESS - 1 { Kind::Stateless } else { Kind::Stateful };
             let octets = u16::try_from(index + 2).expect("few containers").to_be_bytes();
             let address = Address([10, 77, octets[0], octets[1]].into());
-            let mode = if kind == Kind::Stateless { Mode::Restart } else { MODES[index % MODES.len()] };
+            let mode = if kind == Kind::Stateless { Mode::Restart } else { self.plan.mode(MODES[index % MODES.len()]) };
             let mut register = register(id, kind, mode, address, Millis(100 * index as u64));
             if self.plan.protected {
                 register.profile = register.profile.protected();

@@ -289,6 +289,7 @@ impl World {
         if self.witness.commit(self.hosts[at].id, &commit)? {
             self.mark_commit(&commit);
             self.check_alone_commit(&commit)?;
+            self.check_early_commit(&commit)?;
             self.check_takeovers(&commit)?;
             self.check_groups(&commit)?;
             self.check_fleet_commit(&commit)?;

@@ -2,7 +2,6 @@
 
 use ed25519_dalek::SigningKey;
 use godwit_ledger::block::is_quorum;
-use godwit_ledger::state::Phase;
 use godwit_protocol::bounded::List;
 use godwit_protocol::record::abort::{Reclaim, ReclaimApproval};
 use godwit_protocol::record::membership::{Change, Membership, Proposal, Role, Rotation};
@@ -163,24 +162,24 @@ impl World {
     /// What a faulty site has taken over and does not give back is reclaimed, after a time.
     pub(super) fn look_after_the_stuck(&mut self) {
         let sound = |site: SiteId| self.place(&site).is_some_and(|at| self.hosts[at].is_sound());
-        let stuck: Vec<OfferId> = self
+        let stuck: Vec<(OfferId, SiteId)> = self
             .witness
             .state()
             .offers()
-            .filter(|(_, auction)| auction.phase == Phase::Received && sound(auction.source))
-            .filter(|(_, auction)| auction.winner().is_some_and(|winner| !sound(winner)))
-            .map(|(id, _)| *id)
+            .filter(|(_, auction)| sound(auction.source))
+            .filter_map(|(id, _)| Some((*id, self.witness.state().taker(id).filter(|winner| !sound(*winner))?)))
             .collect();
-        for offer in stuck {
+        for (offer, taker) in stuck {
             let after = self.dice.span(5_000..30_000);
-            self.put(after, Happening::Reclaim(offer));
+            self.put(after, Happening::Reclaim(offer, taker));
         }
     }
 
-    pub(super) fn reclaim(&mut self, offer: OfferId) -> Result<(), Violation> {
+    pub(super) fn reclaim(&mut self, offer: OfferId, taker: SiteId) -> Result<(), Violation> {
         let Some(auction) = self.witness.state().offer(&offer) else { return Ok(()) };
         let Some(known) = self.witness.state().container(&auction.body.container) else { return Ok(()) };
-        let Some(source) = self.place(&auction.source).filter(|_| auction.phase == Phase::Received) else {
+        let Some(source) = self.place(&auction.source).filter(|_| self.witness.state().taker(&offer) == Some(taker))
+        else {
             return Ok(());
         };
         let approvals = List::first(self.approvals(&ReclaimApproval { offer, epoch: known.epoch }));
@@ -213,6 +212,8 @@ impl World {
 
 #[cfg(test)]
 mod tests {
+    use godwit_ledger::state::Phase;
+
     use super::*;
     use crate::plan::{Faults, Plan};
 
@@ -258,7 +259,7 @@ mod tests {
         connect(&mut world, behind, &others, false);
         let seen = world.witness.state_at(world.hosts[behind].disk.height).offer(&offer);
         assert!(seen.is_some_and(|auction| auction.phase == Phase::Received));
-        world.reclaim(offer).expect("no promise is broken");
+        world.reclaim(offer, world.hosts[target].id).expect("no promise is broken");
         run(&mut world, 10_000);
         assert!(world.witness.state().offer(&offer).is_none(), "it is not given back");
 

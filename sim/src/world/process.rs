@@ -225,6 +225,7 @@ impl World {
         later: &[ContainerId],
         queue: &mut VecDeque<Step>,
     ) -> Result<(), Violation> {
+        self.check_early_effect(at, &effect)?;
         match effect {
             Effect::Journal(promise) => {
                 self.check_arrival(at, &promise)?;
@@ -289,6 +290,7 @@ impl World {
                 self.step_site(at, site::Input::Preparing { from, offer, attempt })
             }
             DirectMessage::Attachment(_) | DirectMessage::Fix(_) => self.told_of_vehicle(from, at, word),
+            DirectMessage::Early(message) => self.step_site(at, site::Input::Early(self.hosts[from].id, message)),
             DirectMessage::ImageWanted { .. } => Ok(()),
             DirectMessage::News(news) => self.hear_news(from, at, *news),
             DirectMessage::Failover(message) => self.told_of_failover(from, at, message),

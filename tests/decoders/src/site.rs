@@ -51,7 +51,10 @@ pub fn word(bytes: &[u8]) -> bool {
             drop(news.capacity.map(|signed| signed.verify(&mesh)));
             drop(news.announcement.map(|signed| signed.verify(&mesh)));
         }
-        DirectMessage::ImageWanted { .. } | DirectMessage::Preparing { .. } | DirectMessage::Failover(_) => {}
+        DirectMessage::ImageWanted { .. }
+        | DirectMessage::Preparing { .. }
+        | DirectMessage::Early(_)
+        | DirectMessage::Failover(_) => {}
     }
     true
 }

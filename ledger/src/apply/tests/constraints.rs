@@ -36,7 +36,7 @@ fn of_operator(n: u8) -> Constraints {
     Constraints { operators: List::first([operator(n)]), ..Constraints::default() }
 }
 
-fn at_sites(sites: &[u8]) -> Constraints {
+pub(super) fn at_sites(sites: &[u8]) -> Constraints {
     Constraints { sites: List::first(sites.iter().copied().map(site)), ..Constraints::default() }
 }
 

@@ -198,6 +198,7 @@ impl Host {
             DirectMessage::Failover(message) => {
                 self.core.enqueue_failover(godwit_ledger::failover::Input::Message(from, message));
             }
+            DirectMessage::Early(message) => self.core.enqueue_site_input(site::Input::Early(from, message)),
             DirectMessage::News(news) => self.receive_news(from, *news),
             DirectMessage::Preparing { offer, attempt } => {
                 self.core.enqueue_site_input(site::Input::Preparing { from, offer, attempt })

@@ -1,10 +1,13 @@
 //! The source's state machine for one handoff.
 
+mod abort;
+mod ping;
 mod recovery;
 
 use alloc::vec;
 use alloc::vec::Vec;
 
+use super::early::{Agreement, Signal};
 use super::yield_::Yield;
 use super::{Action, Effect, Input, JournalEntry, Notice, Outcome, Step, Task, Timeouts, What};
 use crate::auction::award::Award;
@@ -12,10 +15,10 @@ use crate::bounded::Text;
 use crate::event::{EndReason, Event};
 use crate::id::{ContainerId, Hash, OfferId, SiteId};
 use crate::planted::{self, Bug};
-use crate::record::Message;
-use crate::record::abort::{Abort, Then};
+use crate::record::abort::Then;
 use crate::record::bid::Reason;
 use crate::units::{Bytes, Epoch, Millis, Time};
+use ping::Pings;
 
 /// The interval at which a `Yield` is resent until its `Receipt` is committed.
 const REPEAT: Millis = Millis(500);
@@ -62,6 +65,8 @@ pub struct Source {
     is_pulled: bool,
     /// The limit of transfers to this winner, in bytes a second.
     limit: Option<Bytes>,
+    pub(crate) agreement: Agreement,
+    pings: Pings,
 }
 
 /// The source's phase. A frozen container resumes only if the ledger has ended the attempt, or no `Yield` was journaled.
@@ -134,6 +139,8 @@ impl Source {
             has_renounced: false,
             is_pulled: false,
             limit: None,
+            agreement: Agreement::default(),
+            pings: Pings::default(),
         }
     }
 
@@ -202,48 +209,6 @@ impl Source {
         self.phase == Phase::Serving && self.is_pulled && !self.ahead
     }
 
-    /// Whether the source is aborting an attempt in which it has not yielded.
-    pub(crate) fn aborts_without_yield(&self) -> bool {
-        matches!(self.phase, Phase::Aborting { copy, .. } if copy != Standing::Kept)
-    }
-
-    /// Journals that the source never yields for this offer, and ends it. Does nothing while the container may be frozen.
-    pub(crate) fn renounce(&mut self, now: Time) -> Vec<Effect> {
-        use Phase::{Aborting, Bidding, Serving, Waiting};
-        let runs = matches!(self.phase, Bidding | Serving | Waiting { .. } | Aborting { copy: Standing::Runs, .. });
-        if self.has_renounced || !runs {
-            return vec![];
-        }
-        let mut effects =
-            vec![Effect::Journal(JournalEntry::Renounce { offer: self.offer, container: self.container })];
-        effects.extend(self.end_renounced(now));
-        effects
-    }
-
-    /// Ends a drain's offer if the container runs, and with `even_frozen` at any time before the `Receipt`.
-    pub(crate) fn call_off(&mut self, now: Time, even_frozen: bool, why: &str) -> Vec<Effect> {
-        let (first, copy) = match self.phase {
-            Phase::Bidding | Phase::Serving | Phase::Waiting { .. } => {
-                self.has_renounced = true;
-                let renunciation = JournalEntry::Renounce { offer: self.offer, container: self.container };
-                (Some(Effect::Journal(renunciation)), Standing::Runs)
-            }
-            Phase::Freezing if even_frozen => (Some(self.act(Action::Thaw)), Standing::Thaws),
-            Phase::Yielded { .. } if even_frozen => (None, Standing::Kept),
-            _ => return vec![],
-        };
-        let reason = Reason::Failed(Text::clipped(why));
-        self.withdrawn = Some(reason.clone());
-        first.into_iter().chain(self.abort(now, copy, Then::End, reason)).collect()
-    }
-
-    fn end_renounced(&mut self, now: Time) -> Vec<Effect> {
-        let reason =
-            Reason::Failed(Text::clipped("the source was cut off from the validators, or is changing the container"));
-        (self.has_renounced, self.withdrawn) = (true, Some(reason.clone()));
-        self.abort(now, Standing::Runs, Then::End, reason)
-    }
-
     /// Handles one input, and returns the effects to perform in order.
     pub fn step(&mut self, now: Time, input: Input) -> Vec<Effect> {
         match (self.phase, input) {
@@ -297,7 +262,15 @@ impl Source {
             (
                 Phase::Freezing,
                 Input::Outcome(Action::Freeze { .. }, Outcome::Frozen { root, bytes, freeze, collect }),
-            ) => self.yield_(now, bytes, self.body(root, freeze, collect)),
+            ) => {
+                (self.pings.dumped, self.since) = (Some((bytes, self.body(root, freeze, collect))), now);
+                self.yield_if_answered(now)
+            }
+            (Phase::Freezing, Input::Signal(Signal::Pong)) => {
+                self.pings.answered = Some(now);
+                self.yield_if_answered(now)
+            }
+            (Phase::Freezing, Input::Tick) => self.ping_again(now),
             (Phase::Freezing, Input::Outcome(action @ Action::Freeze { .. }, Outcome::Failed(reason))) => {
                 // The freeze would fail for the runner-up too, so the offer ends. The engine should have left the
                 // container running; thaw at once to be sure, which is safe without a `Yield`.
@@ -329,9 +302,7 @@ impl Source {
             (Phase::Yielded { until, .. }, Input::Tick)
                 if self.is_given_up(now, until) && planted::is(Bug::ResumeWithoutAbort) =>
             {
-                let mut effects = vec![self.act(Action::Thaw)];
-                effects.extend(self.abort(now, Standing::Thaws, Then::Next, Reason::Silent));
-                effects
+                self.thaw_and_pass(now, Reason::Silent)
             }
             (Phase::Yielded { until, .. }, Input::Tick) if self.is_given_up(now, until) => {
                 let is_pulling = now.since(self.since).0 < self.timeouts.receipt.0 / 2;
@@ -344,13 +315,12 @@ impl Source {
             }
 
             // Abort if the winner has lost its membership: it could neither offer nor retire the container.
-            (Phase::Serving | Phase::Waiting { .. }, Input::Parted) => {
+            // The ledger recalls an early attempt whose winner the container's constraints have come to exclude.
+            (Phase::Serving | Phase::Waiting { .. }, Input::Parted | Input::Signal(Signal::Recall)) => {
                 self.abort(now, Standing::Runs, Then::Next, Reason::Operator)
             }
-            (Phase::Freezing, Input::Parted) => {
-                let mut effects = vec![self.act(Action::Thaw)];
-                effects.extend(self.abort(now, Standing::Thaws, Then::Next, Reason::Operator));
-                effects
+            (Phase::Freezing, Input::Parted | Input::Signal(Signal::Recall)) => {
+                self.thaw_and_pass(now, Reason::Operator)
             }
             (Phase::Yielded { .. }, Input::Parted) => self.abort(now, Standing::Kept, Then::Next, Reason::Operator),
 
@@ -509,11 +479,13 @@ impl Source {
         }
         self.enter(now, Phase::Freezing);
         let (offer, container, attempt) = (self.offer, self.container, self.attempt);
-        vec![
+        self.pings = Pings::default();
+        let freeze = [
             Effect::Journal(JournalEntry::Freeze { offer, container, attempt }),
             self.tell(What::Step(Step::Freezing)),
             self.act(Action::Freeze { target: self.peer() }),
-        ]
+        ];
+        self.signal(Signal::Ping).into_iter().chain(freeze).collect()
     }
 
     fn yield_(&mut self, now: Time, bytes: Bytes, body: Yield) -> Vec<Effect> {
@@ -525,13 +497,6 @@ impl Source {
             Effect::Yield { to: self.peer(), body },
             self.tell(What::Step(Step::Yielded)),
         ]
-    }
-
-    fn abort(&mut self, now: Time, copy: Standing, then: Then, reason: Reason) -> Vec<Effect> {
-        let retry = self.retry;
-        self.enter(now, Phase::Aborting { copy, then });
-        self.retry = retry;
-        vec![Effect::Append(Message::Abort(Abort { offer: self.offer, attempt: self.attempt, then, reason }))]
     }
 
     fn thaw(&mut self, now: Time, over: bool) -> Vec<Effect> {

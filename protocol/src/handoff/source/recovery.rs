@@ -5,6 +5,7 @@ use alloc::vec::Vec;
 
 use super::{Phase, Source, Standing};
 use crate::bounded::Text;
+use crate::handoff::early::is_refused;
 use crate::handoff::{Action, Effect, JournalEntry, Open, Stage, Timeouts};
 use crate::id::{ContainerId, OfferId};
 use crate::record::abort::Then;
@@ -49,12 +50,11 @@ impl Source {
                 this.serve_frozen()
             }
             (Stage::Bidding, None) => vec![],
-            // The restart interrupted a freeze, or left a stale `Ready`: resume the container and pass to the runner-up.
-            (Stage::Awarded | Stage::Ready, None) if froze || open.stage == Stage::Ready => {
-                let mut effects = vec![this.act(Action::Thaw)];
-                let reason = Reason::Failed(Text::clipped("the source was restarted"));
-                effects.extend(this.abort(now, Standing::Thaws, Then::Next, reason));
-                effects
+            // The restart interrupted a freeze or an abort, or left a stale `Ready`: resume the container and pass to the runner-up.
+            (Stage::Awarded | Stage::Ready, None)
+                if froze || open.stage == Stage::Ready || is_refused(open, promises) =>
+            {
+                this.thaw_and_pass(now, Reason::Failed(Text::clipped("the source was restarted")))
             }
             (Stage::Awarded | Stage::Ready, None) => this.serve(now),
         };

@@ -1,6 +1,10 @@
 //! Builds the records, tasks and notices that the target's state machine emits.
 
+use alloc::vec::Vec;
+
 use super::Target;
+use crate::attributes::Attributes;
+use crate::handoff::early::{Early, ResumedEarly};
 use crate::handoff::{Action, Effect, Notice, Task, What};
 use crate::record::Message;
 use crate::record::abort::{Abort, Then};
@@ -14,12 +18,16 @@ impl Target {
     }
 
     pub(super) fn ready(&self) -> Effect {
-        Effect::Append(Message::Ready(Ready { offer: self.offer, attempt: self.attempt }))
+        let consent = (self.consents && self.agreement.stage.is_some()).then_some(Early::Agreed);
+        let ready = Message::Ready(Ready { offer: self.offer, attempt: self.attempt });
+        Effect::Append(ready.with_attributes(consent.iter().fold(Attributes::default(), Attributes::with)))
     }
 
     pub(super) fn receipt(&self) -> Option<Effect> {
         let yielded = self.yielded.clone()?;
-        Some(Effect::Append(Message::Receipt(Receipt { offer: self.offer, attempt: self.attempt, yielded })))
+        let receipt = Message::Receipt(Receipt { offer: self.offer, attempt: self.attempt, yielded });
+        let attributes = self.resumed_early.map(ResumedEarly).iter().fold(Attributes::default(), Attributes::with);
+        Some(Effect::Append(receipt.with_attributes(attributes)))
     }
 
     pub(super) fn done(&self) -> Effect {
@@ -27,8 +35,10 @@ impl Target {
         Effect::Append(Message::Done(done))
     }
 
-    pub(super) fn refusal(&self, reason: Reason) -> Effect {
-        Effect::Append(Message::Decline(Decline { offer: self.offer, attempt: self.attempt, reason }))
+    pub(super) fn refuse(&mut self, reason: Reason) -> Vec<Effect> {
+        self.declined = Some(reason.clone());
+        let decline = Effect::Append(Message::Decline(Decline { offer: self.offer, attempt: self.attempt, reason }));
+        self.agreement.refuse(self.offer, self.container, self.attempt).into_iter().chain([decline]).collect()
     }
 
     pub(super) fn abort(&self, reason: Reason) -> Effect {

@@ -1,5 +1,6 @@
 //! The target's state machine for one handoff. Every bidder runs one from its bid on.
 
+mod early;
 mod effects;
 mod recovery;
 
@@ -7,6 +8,7 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 use super::direct::DirectMessage;
+use super::early::{Agreement, Signal};
 use super::yield_::Yield;
 use super::{Action, Effect, Input, JournalEntry, Open, Outcome, Step, Timeouts, What};
 use crate::auction::award::Award;
@@ -60,6 +62,13 @@ pub struct Target {
     lapsed: bool,
     /// How often `Ready` was renewed for a client that is near or has arrived.
     renewals: u8,
+    pub(crate) agreement: Agreement,
+    /// Whether this site consents to an early attempt.
+    consents: bool,
+    /// The block time of the last `Ready` that this process has seen committed.
+    readied: Option<Time>,
+    /// When the container resumed in an early attempt, until its `Receipt` is committed.
+    resumed_early: Option<Time>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,7 +88,7 @@ enum Phase {
     /// H7: the block with the `Receipt` arrived late. A later block may have returned the container to the source, so
     /// the site catches up with the ledger before it resumes.
     Belated,
-    /// H7: this site owns the container and is resuming it.
+    /// H7: resuming the container, which this site owns or has by an early `Yield`.
     Resuming,
     /// H7: the container runs here while post-copy pulls its missing pages.
     Filling,
@@ -133,6 +142,10 @@ impl Target {
             declined: None,
             lapsed: false,
             renewals: 0,
+            agreement: Agreement::default(),
+            consents: false,
+            readied: None,
+            resumed_early: None,
         }
     }
 
@@ -202,6 +215,14 @@ impl Target {
             (Phase::Ready, Input::Near) => self.renew(now, RENEWALS),
             (Phase::Ready, Input::Arrived(true)) => self.renew(now, 2 * RENEWALS),
 
+            // H5, early: answer the source, and refuse a recalled attempt unless the journal forbids it.
+            (Phase::Ready, Input::Signal(Signal::Ping)) => {
+                vec![Signal::Pong.send(self.source, self.offer, self.attempt)]
+            }
+            (Phase::Preparing | Phase::Ready | Phase::Fetching | Phase::Completing, Input::Signal(Signal::Recall)) => {
+                self.stop_waiting(now)
+            }
+
             // H6: the caller has verified the signature of the `Yield`; its author and fields are checked here.
             (Phase::Ready, Input::Yielded(yielded)) if self.is_for_me(&yielded) => {
                 let root = yielded.body.root;
@@ -210,9 +231,7 @@ impl Target {
                 let fetch = self.act(Action::Fetch { source: self.source, root });
                 vec![self.tell(What::Step(Step::YieldReceived)), fetch]
             }
-            (Phase::Ready, Input::Tick) if now.since(self.since) > self.timeouts.yield_ => {
-                self.decline(now, Action::Fetch { source: self.source, root: Hash::ZERO }, Reason::Silent)
-            }
+            (Phase::Ready, Input::Tick) if now.since(self.since) > self.timeouts.yield_ => self.stop_waiting(now),
             (Phase::Ready, Input::Tick) if now.since(self.last_sent) > self.timeouts.again => {
                 self.last_sent = now;
                 vec![self.ready()]
@@ -221,7 +240,11 @@ impl Target {
                 self.bytes = bytes;
                 self.spans.send_ms = now.since(self.since);
                 let mut effects = vec![self.tell(What::Step(Step::Fetched))];
-                effects.extend(if self.completes_before_resume { self.complete(now) } else { self.claim(now) });
+                effects.extend(match self.resume_early(now) {
+                    Some(resume) => resume,
+                    None if self.completes_before_resume => self.complete(now),
+                    None => self.claim(now),
+                });
                 effects
             }
             (Phase::Fetching, Input::Outcome(action @ Action::Fetch { .. }, Outcome::Failed(reason))) => {
@@ -254,7 +277,10 @@ impl Target {
             (Phase::Claiming | Phase::Resuming, Input::Outcome(Action::Restore, Outcome::Failed(reason))) => {
                 vec![self.tell(What::Failed(Action::Restore, reason))]
             }
-            (Phase::Claiming, Input::Tick) if now.since(self.last_sent) > self.timeouts.again => {
+            (phase, Input::Tick)
+                if (phase == Phase::Claiming || self.runs_ahead())
+                    && now.since(self.last_sent) > self.timeouts.again =>
+            {
                 self.last_sent = now;
                 self.receipt().into_iter().chain([self.tell(What::Undecided)]).collect()
             }
@@ -263,10 +289,16 @@ impl Target {
             (Phase::Belated, Input::Tick) => vec![Effect::Renew],
             (Phase::Resuming | Phase::Stuck, Input::Outcome(Action::Resume, Outcome::Resumed)) => {
                 self.spans.switch_ms = now.since(self.since);
-                self.enter(now, Phase::Filling);
                 let mut effects = vec![self.tell(What::Step(Step::Resumed)), self.fill()];
+                effects.extend(self.early_receipt(now));
+                self.enter(now, Phase::Filling);
                 effects.extend(planted::is(Bug::DoneBeforeFilled).then(|| self.done()));
                 effects
+            }
+            (Phase::Resuming, Input::Outcome(Action::Resume, Outcome::Failed(reason)))
+                if self.resumed_early.is_some() =>
+            {
+                self.decline(now, Action::Resume, reason)
             }
             (Phase::Resuming, Input::Outcome(Action::Resume, Outcome::Failed(reason))) => {
                 let mut effects = vec![self.tell(What::Failed(Action::Resume, reason.clone()))];
@@ -276,7 +308,8 @@ impl Target {
             (Phase::Resuming, Input::Outcome(Action::Resume, Outcome::Unclear(reason))) => {
                 self.enter(now, Phase::Stuck);
                 self.retry = Some(now.after(AFTER_FAILURE));
-                vec![self.tell(What::Unclear(reason))]
+                let receipt = self.receipt().filter(|_| self.runs_ahead());
+                [self.tell(What::Unclear(reason))].into_iter().chain(receipt).collect()
             }
             // A later failure does not prove that the copy never ran, so keep retrying and never abort.
             (Phase::Stuck, Input::Outcome(Action::Resume, _)) => {
@@ -293,7 +326,8 @@ impl Target {
                 self.late_root = late_root;
                 self.spans.total_ms = now.since(self.began);
                 self.enter(now, Phase::Running);
-                vec![self.tell(What::Step(Step::Filled)), self.done()]
+                let done = (!self.runs_ahead()).then(|| self.done());
+                [self.tell(What::Step(Step::Filled))].into_iter().chain(done).collect()
             }
             (Phase::Filling, Input::Outcome(action @ Action::Fill { .. }, Outcome::Failed(reason))) => {
                 self.retry = Some(now.after(AFTER_FAILURE));
@@ -321,7 +355,7 @@ impl Target {
                 if now.since(self.last_sent) > self.timeouts.again && self.declined.is_some() =>
             {
                 self.last_sent = now;
-                self.declined.clone().map(|reason| self.refusal(reason)).into_iter().collect()
+                self.declined.clone().map(|reason| self.refuse(reason)).unwrap_or_default()
             }
 
             // Retry the discard before anything else: a leftover copy could be mistaken for one that may run.
@@ -369,14 +403,25 @@ impl Target {
                 let had = self.holds_copy();
                 (self.attempt, self.declined) = (attempt, None);
                 match (had, self.is_winner()) {
-                    // This site's attempt has ended: its copy never ran and never will.
+                    // This site's attempt has ended.
                     (true, _) => self.discard(now, false),
                     (false, true) => self.prepare_if(now, fits()),
                     (false, false) => vec![],
                 }
             }
 
-            // H7: only the committed `Receipt` allows the container to run here.
+            Event::Readied { .. } if self.is_winner() => {
+                self.readied = Some(at);
+                vec![]
+            }
+
+            // H6, early: the ledger has caught up with the container.
+            Event::Received { owner, .. } if owner == self.me && self.runs_ahead() => {
+                (self.resumed_early, self.last_sent) = (None, now);
+                (self.phase == Phase::Running).then(|| self.done()).into_iter().collect()
+            }
+
+            // H7: otherwise only the committed `Receipt` allows the container to run here.
             Event::Received { owner, .. } if owner == self.me && now.since(at) > self.timeouts.fresh => {
                 self.enter(now, Phase::Belated);
                 vec![]
@@ -422,8 +467,7 @@ impl Target {
             Ok(()) => self.prepare(now),
             Err(reason) => {
                 self.last_sent = now;
-                self.declined = Some(reason.clone());
-                vec![self.refusal(reason)]
+                self.refuse(reason)
             }
         }
     }
@@ -463,6 +507,7 @@ impl Target {
 
     fn resume(&mut self, now: Time) -> Vec<Effect> {
         self.enter(now, Phase::Resuming);
+        self.resumed_early = None;
         vec![
             Effect::Journal(JournalEntry::Resume { offer: self.offer }),
             self.tell(What::Step(Step::Resuming)),
@@ -475,9 +520,14 @@ impl Target {
         vec![Effect::Journal(JournalEntry::Abort { offer: self.offer }), self.abort(reason)]
     }
 
+    /// Declines because the checkpoint has not come in time.
+    fn stop_waiting(&mut self, now: Time) -> Vec<Effect> {
+        self.decline(now, Action::Fetch { source: self.source, root: Hash::ZERO }, Reason::Silent)
+    }
+
     fn decline(&mut self, now: Time, action: Action, reason: Reason) -> Vec<Effect> {
-        self.declined = Some(reason.clone());
-        let mut effects = vec![self.tell(What::Failed(action, reason.clone())), self.refusal(reason)];
+        let mut effects = vec![self.tell(What::Failed(action, reason.clone()))];
+        effects.extend(self.refuse(reason));
         effects.extend(self.discard(now, false));
         effects
     }

@@ -6,6 +6,7 @@ use alloc::vec::Vec;
 use super::{Phase, Target};
 use crate::bounded::Text;
 use crate::container::Profile;
+use crate::handoff::early::is_refused;
 use crate::handoff::{Action, Effect, JournalEntry, Open, Stage, Timeouts};
 use crate::id::{ContainerId, OfferId, SiteId};
 use crate::record::bid::Reason;
@@ -25,17 +26,24 @@ impl Target {
         promises: &[JournalEntry],
         timeouts: Timeouts,
     ) -> (Self, Vec<Effect>) {
+        Self::bid(now, me, open, profile, timeouts).rejoin(now, open, promises)
+    }
+
+    /// As [`Self::recover`], for a state machine that was just created.
+    pub(crate) fn rejoin(self, now: Time, open: &Open, promises: &[JournalEntry]) -> (Self, Vec<Effect>) {
         let lapsed = promises.is_empty();
-        let mut this = Self { lapsed, ..Self::bid(now, me, open, profile, timeouts) };
+        let mut this = Self { lapsed, ..self };
         this.award.clone_from(&open.award);
         this.attempt = open.attempt;
         let yielded = promises.iter().rev().find_map(|promise| match promise {
             JournalEntry::Receipt { attempt, yielded } if yielded.body.offer == open.id && *attempt == open.attempt => {
-                Some(yielded.clone())
+                Some((yielded.clone(), None))
             }
+            JournalEntry::EarlyResume { yielded, at } if this.is_for_me(yielded) => Some((yielded.clone(), Some(*at))),
             _ => None,
         });
-        if let Some(yielded) = yielded {
+        if let Some((yielded, resumed_early)) = yielded {
+            this.resumed_early = resumed_early;
             this.accept(yielded);
         }
         let mine = this.is_winner();
@@ -45,6 +53,16 @@ impl Target {
         let wanted = match open.stage {
             Stage::Received if mine && aborted => this.give_back(now, Reason::Failed(Text::clipped("restore failed"))),
             Stage::Received if mine => this.resume(now),
+            Stage::Ready | Stage::Awarded if mine && is_refused(open, promises) => {
+                let mut effects = this.refuse(Reason::Failed(Text::clipped("it had declined before its restart")));
+                effects.extend(this.discard(now, false));
+                effects
+            }
+            // The copy may run, so it is not restored again. If it does not run yet, it waits for the commit.
+            Stage::Ready | Stage::Awarded if mine && this.resumed_early.is_some() => {
+                this.enter(now, Phase::Claiming);
+                this.receipt().into_iter().collect()
+            }
             Stage::Ready | Stage::Awarded if mine && this.yielded.is_some() => this.claim(now),
             // Decline: without a load measurement, the site cannot tell whether the container still fits.
             Stage::Awarded if mine && lapsed => {

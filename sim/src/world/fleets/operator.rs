@@ -126,8 +126,11 @@ impl World {
         let digest = Hash(self.dice.bytes());
         self.fleets.health.insert(digest, health);
         self.hosts[at].fleets.specifications.insert(digest);
-        let (kind, mode) =
-            if self.plan.seed % 4 < 2 { (Kind::Stateful, Mode::PreCopy) } else { (Kind::Stateless, Mode::Restart) };
+        let (kind, mode) = if self.plan.seed % 4 < 2 {
+            (Kind::Stateful, self.plan.mode(Mode::PreCopy))
+        } else {
+            (Kind::Stateless, Mode::Restart)
+        };
         let Register { image, profile, .. } = register(id.port_holder(), kind, mode, Address([0; 4].into()), Millis(0));
         let (attributes, changed) = (Attributes::default(), List::default());
         Target::New(Box::new(Release { digest, image, profile, attributes, changed, is_unique: false }))
