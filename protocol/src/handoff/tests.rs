@@ -196,6 +196,8 @@ fn short(effect: &Effect) -> Option<String> {
             JournalEntry::Abort { .. } => "journal abort",
             JournalEntry::Closed { .. } => "journal closed",
             JournalEntry::Renounce { .. } => "journal renounce",
+            JournalEntry::Refusal { .. } => "journal refusal",
+            JournalEntry::EarlyResume { .. } => "journal early resume",
         }
         .into(),
         Effect::Append(Message::Abort(abort)) => {
