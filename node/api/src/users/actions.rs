@@ -2,7 +2,6 @@
 //!
 //! Invariant: only the `records` of a linked entry change.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use godwit_protocol::actor::Actor;
@@ -77,9 +76,7 @@ pub(super) fn key(number: u64) -> String {
 
 impl Tail {
     pub fn of(store: &Store, seed: Hash) -> Result<Self, ApiProblem> {
-        let entries = store.scan::<ActionView>("", Direction::Forward);
-        let stored: BTreeSet<u64> =
-            entries.map(|row| row.map(|(_, entry)| entry.sequence)).collect::<Result<_, _>>()?;
+        let stored = store.numbers::<ActionView>()?;
         let last = stored.last().copied().unwrap_or(0);
         Ok(Self { last, refusal: None, traced: None, chain: Chain::open(store, seed, stored)? })
     }

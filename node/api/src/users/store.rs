@@ -1,5 +1,6 @@
 //! Tables of JSON values in a RocksDB store of their own, so that a rebuild of the ledger keeps the users.
 
+use std::collections::BTreeSet;
 use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
@@ -29,6 +30,9 @@ struct Schema(u32);
 impl Row for Schema {
     const TABLE: &'static str = "schema";
 }
+
+/// A key without its prefix, and its JSON.
+type EncodedRow = (String, Box<[u8]>);
 
 /// The database, and the sequence number of its last synced write.
 pub struct Store(DB, Watermark);
@@ -133,11 +137,21 @@ impl Store {
 
     /// The rows from a key on, or back from it.
     pub fn scan<T: Row>(&self, from: &str, way: Direction) -> impl Iterator<Item = Result<(String, T), ApiProblem>> {
+        self.encoded::<T>(from, way)
+            .map(|row| row.and_then(|(key, value)| Ok((key, serde_json::from_slice(&value).map_err(failed)?))))
+    }
+
+    /// The keys of a table whose rows are numbered. It decodes no row.
+    pub fn numbers<T: Row>(&self) -> Result<BTreeSet<u64>, ApiProblem> {
+        self.encoded::<T>("", Direction::Forward).map(|row| row?.0.parse().map_err(failed)).collect()
+    }
+
+    fn encoded<T: Row>(&self, from: &str, way: Direction) -> impl Iterator<Item = Result<EncodedRow, ApiProblem>> {
         let prefix = full::<T>("");
         self.0.iterator(IteratorMode::From(full::<T>(from).as_bytes(), way)).map_while(move |entry| match entry {
             Ok((key, value)) => {
                 let key = String::from_utf8_lossy(key.strip_prefix(prefix.as_bytes())?).into_owned();
-                Some(serde_json::from_slice(&value).map(|row| (key, row)).map_err(failed))
+                Some(Ok((key, value)))
             }
             Err(error) => Some(Err(failed(error))),
         })
