@@ -20,8 +20,11 @@ use readings::{Readings, check_no_growth};
 /// Each round has a power cut, which causes a takeover and a change of seats.
 const ROUNDS: u64 = 10;
 
-/// The last rounds of the first and of the second third.
-const THIRDS: [u64; 2] = [3, 7];
+/// The rounds after which all daemons restart. By the first, the log of actions is full at the site that gets the requests.
+const RESTARTS: [u64; 2] = [5, ROUNDS];
+
+/// The first round of the last third.
+const LAST_THIRD: u64 = 8;
 
 /// The protected container. Each takeover leaves its files behind.
 const COUNTER: &str = "counter";
@@ -43,23 +46,25 @@ fn an_aged_mesh_stops_growing_and_keeps_its_history() -> Result<()> {
         update_and_back_up(&mesh, round)?;
         cut_the_owners_power(&mesh, round)?;
         await_collection(&mesh, round)?;
-        if round > THIRDS[0] {
-            let readings = if round > THIRDS[1] { &mut last_third } else { &mut second_third };
+        let readings = if round >= LAST_THIRD { &mut last_third } else { &mut second_third };
+        // The first site runs without a restart through all these readings, so that a leak shows.
+        if round > RESTARTS[0] {
             readings.read_disks_and_memory(&mesh)?;
-            if round == THIRDS[1] || round == ROUNDS {
-                readings.read_starts(&mesh, round == ROUNDS)?;
-            }
+        }
+        if RESTARTS.contains(&round) {
+            readings.read_starts(&mesh)?;
         }
         eprintln!("round {round} of {ROUNDS} has ended at block {}", mesh.node(1).status()?.height);
     }
-    check_no_growth(&second_third, &last_third)?;
+    // The remaining steps run in any case, because another aged mesh takes an hour.
+    let growth = check_no_growth(&second_third, &last_third);
 
     audit(mesh.node(1), blocks)?;
     absent.power_on()?;
     mesh.nodes.push(absent);
     mesh.until("the site that was off has caught up", 5 * LONG, |mesh| mesh.agree(&mesh.nodes))?;
     car.start_client()?;
-    car.sees("s1", "db", "s1").map_err(|why| car.explained(&mesh, why))
+    car.sees("s1", "db", "s1").map_err(|why| car.explained(&mesh, why)).and(growth)
 }
 
 /// Six sites, of which the first three are archives. The first serves the store from memory, and never loses power.

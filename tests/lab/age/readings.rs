@@ -54,14 +54,14 @@ impl Readings {
         Ok(())
     }
 
-    /// Restarts each daemon. The first site's runs until `is_end`, so that a leak shows, and its start counts as the second's.
-    pub fn read_starts(&mut self, mesh: &Mesh, is_end: bool) -> Result<()> {
-        for (index, node) in mesh.nodes.iter().enumerate().skip(usize::from(!is_end)) {
+    /// Restarts each daemon.
+    pub fn read_starts(&mut self, mesh: &Mesh) -> Result<()> {
+        for node in &mesh.nodes {
             node.stop()?;
             node.start()?;
             mesh.until("the site answers", LONG, |_| node.get("/v1/status"))?;
             let ticks = of_daemon(node, "awk '{ print $14 + $15 }' stat")?;
-            self.note(Quantity::StartMs, &mesh.nodes[index.max(1)].name, ticks * 10);
+            self.note(Quantity::StartMs, &node.name, ticks * 10);
             mesh.until("all sites agree", LONG, |mesh| mesh.agree(&mesh.nodes))?;
         }
         Ok(())
