@@ -137,6 +137,7 @@ mod tests {
     use super::*;
     use crate::engine::Copy;
     use crate::plan::{EARLY_SEEDS, Faults, Plan};
+    use crate::world::Happening;
 
     /// A mesh without faults, in which a source has just journaled an entry of an early attempt.
     struct Scene {
@@ -200,8 +201,8 @@ mod tests {
     fn a_lasting_cut_between_the_two_sites_leaves_nothing_frozen() {
         let mut scene = Scene::after(is_yield);
         scene.cut(scene.source, scene.target);
-        // The restart loses the `Yield`, so only the ledger's recall makes the target refuse this soon.
-        scene.world.restart(scene.target).unwrap();
+        // The cut loses the `Yield`, so only the ledger's recall makes the target refuse this soon.
+        scene.world.queue.values_mut().for_each(|due| due.retain(|one| !matches!(one, Happening::Told(..))));
         assert!(matches!(scene.runners()[..], [at] if at != scene.target));
         assert_eq!(scene.world.summary.marks.count(Mark::RecallRefused), 1);
     }
