@@ -31,7 +31,7 @@ cd "$(dirname "$0")/.."
 PARTS=(slow lab faults age kubernetes zdtm quotas install package vm-debian13 vm-debian12 vm-sid vm-unlike vm-reboot vm-criu vm-kubernetes package-arm64
   vm-arm64-16k vm-baseline)
 LAB='(binary(/^lab/) or (binary(released) and test(/^lab::/)))'
-FAULTS='(package(godwit-tests) and test(/^(kill|faults)::/))'
+FAULTS='(package(godwit-tests) and test(/^(early|kill|faults)::/))'
 AGE='(package(godwit-tests) and test(/^age::/))'
 KUBERNETES='(package(godwit-tests) and test(/^kubernetes::/))'
 # The released commits, which tests/lab/upgrade.rs runs beside this one.

@@ -44,7 +44,7 @@ fn a_start_first_update_keeps_other_commands_and_a_drain_away() -> Result<()> {
 #[test]
 fn a_restore_keeps_other_commands_away() -> Result<()> {
     let mesh = Mesh::joined_in_lab(&[], &[Settings::default()])?;
-    crate::stores::import_busybox(mesh.node(1))?;
+    godwit_tests::store::import_busybox(mesh.node(1))?;
     says(
         &mesh,
         "echo correct-horse-battery >password; godwit backup store add disk /srv/disk --password-file password",

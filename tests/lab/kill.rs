@@ -30,12 +30,14 @@ pub enum Victim {
     Source,
     Target,
     Third,
+    /// Both other validators, so that the ledger has no quorum.
+    Quorum,
 }
 
 /// For the default suite: each side dies while the container belongs to neither for certain.
 #[test]
 fn a_sample_of_kills_leaves_one_copy() -> Result<()> {
-    survives([(Victim::Source, STEPS[4]), (Victim::Target, STEPS[6]), (Victim::Third, STEPS[1])])
+    survives([(Victim::Source, STEPS[4]), (Victim::Target, STEPS[7]), (Victim::Third, STEPS[1])])
 }
 
 #[test]
@@ -51,6 +53,11 @@ fn the_target_may_die_at_any_step() -> Result<()> {
 #[test]
 fn another_validator_may_die_at_any_step() -> Result<()> {
     at_every_step(Victim::Third)
+}
+
+#[test]
+fn the_quorum_may_be_lost_at_any_step() -> Result<()> {
+    at_every_step(Victim::Quorum)
 }
 
 /// Their memory was still on its way when the site died that had taken them over. The others give them back, and who returns
@@ -89,10 +96,13 @@ fn what_a_lost_site_has_taken_over_is_reclaimed_by_the_validators() -> Result<()
     let owner = mesh.one_copy("stranded")?;
     ensure!(resumed(lost)? == before_it_died, "its own copy ran once more");
     ensure!(owner.owner_name == source.name, "{owner:?}");
+    let health = lost.get("/v1/health")?;
+    ensure!(health.contains("a copy of stranded was ended here"), "{health}");
+    ensure!(lost.show(&["aside", "list"])?.contains("evicted-stranded"), "the files of the copy that ran are gone");
     workload.check(&before).map_err(|why| mesh.explained(why))
 }
 
-fn reclaim(mesh: &Mesh, source: &Node, lost: &Node, name: &str) -> Result<()> {
+pub fn reclaim(mesh: &Mesh, source: &Node, lost: &Node, name: &str) -> Result<()> {
     let propose = ["reclaim", "propose", name];
     mesh.until("its source tells what to do", LONG, |_| source.complains(&format!("godwit {}", propose.join(" "))))?;
     let mut petition = mesh.until("the site is seen to be gone", LONG, |_| source.say(&propose))?;
@@ -157,18 +167,28 @@ pub fn kill_at(mesh: &Mesh, victim: Victim, (_, side, moment): (&str, Side, Mome
     let killed = match victim {
         Victim::Source => source,
         Victim::Target => target,
-        Victim::Third => third,
+        Victim::Third | Victim::Quorum => third,
     };
 
     let events = mesh.events(if side == Side::Source { source } else { target })?;
     let offer = mesh.offer(source, "survivor", Some(&target.name))?;
     events.until(moment, LONG).map_err(|why| mesh.explained(why))?;
+    if victim == Victim::Quorum {
+        std::thread::scope(|scope| [killed, observer].map(|node| scope.spawn(|| node.kill())).map(|kill| kill.join()))
+            .into_iter()
+            .try_for_each(|killed| killed.ok().context("a panic")?)?;
+        // The timeouts for the `Ready` and the `Receipt` pass meanwhile.
+        std::thread::sleep(std::time::Duration::from_secs(5));
+        killed.start().and_then(|()| observer.start())?;
+        return mesh.ended(source, &offer.offer).map(drop);
+    }
     killed.kill()?;
 
     // Three of four go on without the fourth, unless it is the one that the container is with.
     let waits_for_the_dead = mesh.until("the offer ends, or waits for the dead", LONG, |_| {
         let offer = observer.offer(&offer.offer)?;
-        let holds_it = killed.name == source.name || (killed.name == target.name && offer.state == "received");
+        let may_have_it = || offer.state == "received" || source.complains("may have taken").is_ok();
+        let holds_it = killed.name == source.name || (killed.name == target.name && may_have_it());
         ensure!(offer.is_over() || holds_it, "{offer:?}");
         Ok(!offer.is_over())
     })?;

@@ -9,12 +9,12 @@ use godwit_tests::workload::{IMAGE, Workload, load_image};
 use godwit_tests::{Lab, Mesh, Node, inspect};
 
 fn has_no_process(node: &Node) -> Result<()> {
-    let running = inspect::containers(node.site(), "running")?;
+    let running = node.site().shell("pgrep -a -x workload || true")?;
     ensure!(running.is_empty(), "at {} run {running:?}", node.name);
     Ok(())
 }
 
-fn leaves_nothing(mesh: &Mesh) -> Result<()> {
+pub fn leaves_nothing(mesh: &Mesh) -> Result<()> {
     mesh.until("nothing is left", LONG, |mesh| {
         for node in &mesh.nodes {
             let left =
@@ -32,6 +32,7 @@ pub fn an_idle_container_sleeps_moves_asleep_and_is_woken_by_a_packet(mesh: &Mes
     let (before, mut kept) = (workload.remember()?, runc.keep_connection(&container.address)?);
     for (here, there) in [(docker, runc), (runc, docker)] {
         mesh.sleeps_at(here, "idle")?;
+        mesh.keeps_ready(here, &["idle"])?;
         has_no_process(here)?;
         kept.ask::<Count>("GET /").map_err(|why| mesh.explained(why))?;
         let mut published = there.keep_connection(&here.site().address())?;
@@ -91,6 +92,7 @@ fn a_group_sleeps_and_moves_as_one() -> Result<()> {
         if node.name == second.name {
             mesh.moves_and_settles("pair-front", "s1", "s2")?;
         }
+        mesh.keeps_ready(node, &["pair-front", "pair-side"])?;
         mesh.nodes.iter().try_for_each(has_no_process)?;
         workload.check(&before).map_err(|why| mesh.explained(why))?;
     }
@@ -167,7 +169,7 @@ fn a_lone_site_keeps_its_containers_memory_through_a_reboot() -> Result<()> {
 
 #[test]
 fn a_checkpoint_that_does_not_fit_is_never_resumed_and_its_loss_is_reported() -> Result<()> {
-    let mesh = Mesh::joined_in_lab(&[], &[Settings::usual()])?;
+    let mesh = Mesh::joined_in_lab(&[], &[Settings::usual().with("ready_sleepers", 0)])?;
     let node = mesh.node(1);
     node.site().lab().injects_faults();
     let (_, workload) = mesh.deploy(node, node, &Load::new("one", 16).with("--volume", "data:/data"))?;

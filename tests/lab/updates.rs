@@ -346,7 +346,7 @@ fn a_home_that_has_missed_a_removal_deletes_the_specification() -> Result<()> {
 #[test]
 fn health_misses_no_stopped_container_during_its_update() -> Result<()> {
     let mesh = Mesh::joined_in_lab(&[], &[Settings::default()])?;
-    crate::stores::import_busybox(mesh.node(1))?;
+    godwit_tests::store::import_busybox(mesh.node(1))?;
     let script = "godwit deploy --name web --stop-timeout 0 busybox sleep 100000; godwit stop web
         (trap 'touch ended' EXIT; for round in $(seq 10); do godwit update web -e V=$round; done) &
         until test -e ended; do godwit health >>health.log 2>&1 || true; done; wait $!; ! grep 'no longer has' health.log";

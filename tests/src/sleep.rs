@@ -21,6 +21,19 @@ impl Mesh {
             Ok(())
         })
     }
+
+    /// Waits until exactly these sleepers are ready at a site. The guard of their pages is the last part of that.
+    ///
+    /// # Errors
+    /// When they are not.
+    pub fn keeps_ready(&self, node: &Node, names: &[&str]) -> Result<()> {
+        let ids = names.iter().map(|name| Ok(node.container(name)?.container)).collect::<Result<Vec<_>>>()?;
+        self.until(&format!("{names:?} are ready at {}", node.name), LONG, |_| {
+            let guards = node.site().shell("find /run/godwit/containers -name guard.sock")?;
+            ensure!(guards.lines().count() == ids.len() && ids.iter().all(|id| guards.contains(id)), "{guards}");
+            Ok(())
+        })
+    }
 }
 
 /// A connection to a workload's HTTP port.

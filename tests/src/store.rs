@@ -51,3 +51,14 @@ pub fn add_sftp_store(node: &Node, server: &Node) -> Result<Value> {
     node.site().put(server.site().shell("cat /root/client")?.as_bytes(), "/root/key")?;
     add_store(node, &format!("nas sftp://root@{}:2222//srv/nas --ssh-key-file /root/key", server.site().address()))
 }
+
+/// Gives a site the image `busybox`, and all sites of its lab the program.
+///
+/// # Errors
+/// When the package cannot be installed.
+pub fn import_busybox(node: &Node) -> Result<()> {
+    node.site().lab().add(&["busybox-static"])?;
+    let import = "cd $(mktemp -d); chmod 755 .; mkdir -p usr/bin; cp /usr/bin/busybox usr/bin
+        /usr/bin/busybox --install -s $PWD/usr/bin; tar -c . | docker import - busybox";
+    node.site().shell(import).map(drop)
+}

@@ -24,6 +24,13 @@ impl State {
         self.early_attempt(offer) == Some(Early::Recalled)
     }
 
+    /// Whether operators may reclaim an offer's container: after its `Receipt`, or after the recall of an early attempt.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_reclaimable(&self, offer: &OfferId) -> bool {
+        self.offer(offer).is_some_and(|auction| auction.phase == Phase::Received) || self.is_recalled(offer)
+    }
+
     /// The winner that may be running an offer's container: after its `Receipt`, or after its early `Ready`.
     #[doc(hidden)]
     #[must_use]

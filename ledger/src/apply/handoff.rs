@@ -129,7 +129,7 @@ impl Work {
         if auction.source != *author {
             return Err(Refusal::NotTheSource);
         }
-        if auction.phase != Phase::Received && !self.state.is_recalled(&reclaim.offer) {
+        if !self.state.is_reclaimable(&reclaim.offer) {
             return Err(Refusal::NotReceived);
         }
         let consent = ReclaimApproval { offer: reclaim.offer, epoch: self.offered(auction).epoch };

@@ -244,7 +244,11 @@ fn offload(file: &Path, only_plan: bool, outputs: Option<&Path>, json: bool) -> 
         if !json {
             eprintln!("{report}");
         }
-    }))?;
+    }));
+    if !only_plan && let Err(error) = application.save_work() {
+        eprintln!("warning: the next run cannot learn from this one: {error:#}");
+    }
+    let reports = reports?;
     for (path, report) in reports.iter().filter_map(|report| Some((outputs?.join(&report.task), report))) {
         std::fs::write(&path, &report.output).with_context(|| format!("write {}", path.display()))?;
     }

@@ -82,6 +82,22 @@ fn data_flows_along_the_graph_and_a_refused_task_runs_at_the_next_best_place() {
 }
 
 #[test]
+fn a_task_leaves_the_device_once_a_run_has_shown_its_work() {
+    let dir = tempfile::tempdir().unwrap();
+    let slow = "[[task]]\nname = 'slow'\nservice = 's'\ncommand = ['sleep', '0.3']\n";
+    let text = format!("[device]\ncompute_watts = 1000\n{}{slow}", site("near", "edge", 0, false, "speed = 100"));
+    std::fs::write(dir.path().join("app.toml"), text).unwrap();
+    std::fs::write(dir.path().join("app.work.json"), "damaged").unwrap();
+    let place = |arguments: &[&str]| {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_godwit-client"));
+        let output =
+            command.current_dir(&dir).args(["offload", "app.toml", "--json"]).args(arguments).output().unwrap();
+        serde_json::from_slice::<Value>(&output.stdout).unwrap()[0]["place"].clone()
+    };
+    assert_eq!([place(&["--plan"]), place(&[]), place(&["--plan"])], ["local", "local", "edge"]);
+}
+
+#[test]
 fn a_bad_application_is_refused_by_its_cause() {
     for (text, cause) in [
         (task("a", 1, "after = [\"a\"]"), "cycle"),

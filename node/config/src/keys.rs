@@ -330,6 +330,19 @@ pub const KEYS: &[Key] = &[
          which it may rely on, and the site logs a warning.",
     ),
     key(
+        "early_handoffs",
+        "true",
+        "Whether a container in `hybrid` or `post-copy` resumes before the ledger has committed its move, if the other site \
+         agrees. That shortens the downtime between distant sites. But a container whose target fails during the downtime \
+         then stays frozen until that site returns, or until `godwit reclaim`.",
+    ),
+    key(
+        "ready_sleepers",
+        "4",
+        "How many sleeping containers keep their namespaces and network, so that they wake without the engine's start. \
+         The most recently used come first. Each takes about 20 MB of memory.",
+    ),
+    key(
         "one_way_moves",
         "false",
         "Whether a vehicle, an overload or a return may take a container from this site to one from which it could not come \

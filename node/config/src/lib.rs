@@ -141,6 +141,12 @@ pub struct Config {
     /// Whether every move from this site is forced.
     #[doc(hidden)]
     pub force_moves: bool,
+    /// Whether this site consents to early handoffs.
+    #[doc(hidden)]
+    pub early_handoffs: bool,
+    /// The most sleeping containers that are kept ready for their restore.
+    #[doc(hidden)]
+    pub ready_sleepers: usize,
     /// Whether a vehicle, an overload or a return may take a container to a site from which it could not come back.
     #[doc(hidden)]
     pub one_way_moves: bool,
@@ -358,6 +364,8 @@ impl Config {
                 Engine::Runc => EngineKind::Runc,
                 Engine::Kubernetes => EngineKind::Kubernetes(Box::new(kubernetes)),
             },
+            early_handoffs: layers.get("early_handoffs", parse::boolean)?,
+            ready_sleepers: layers.get("ready_sleepers", parse::integer(0, 1000))?,
             force_moves: layers.get("force_moves", parse::boolean)?,
             one_way_moves: layers.get("one_way_moves", parse::boolean)?,
             return_after_drain: layers.get("return_after_drain", parse::boolean)?,

@@ -155,6 +155,8 @@ fn every_bad_value_is_refused_by_the_name_of_its_key() {
         ("deadline_scale", "0"),
         ("deadline_scale", "101"),
         ("force_moves", "3"),
+        ("early_handoffs", "3"),
+        ("ready_sleepers", "-1"),
         ("one_way_moves", "3"),
         ("return_after_drain", "3"),
         ("baseline", "3"),

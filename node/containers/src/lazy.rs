@@ -38,7 +38,7 @@ use super::image::book::ImageBook;
 use super::migration::saved::{Saved, Saver, Unpacked};
 use super::migration::warm::WarmStore;
 use super::network::entry::EntryRules;
-use super::network::host_firewall;
+use super::network::{PacketSink, host_firewall};
 use super::traits::{
     ContainerRuntime, ExitDetails, GroupStep, ImageOps, LifecycleOps, MemberPaths, MigrationOps, NetworkOps,
     ProtectionOps, StateOps,
@@ -272,6 +272,7 @@ impl MigrationOps for LazyRuntime {
         precopy_remaining(container: ContainerId) -> Option<Millis>;
         freeze(container: ContainerId, dir: PathBuf) -> Frozen;
         pages(container: ContainerId) -> UnixStream;
+        pages_unasked(container: ContainerId, bytes: u64) -> UnixStream;
         restore(container: ContainerId, dir: PathBuf, pages: PathBuf) -> ();
         resume(container: ContainerId, dir: PathBuf, pages: PathBuf) -> Resumed;
         await_postcopy(container: ContainerId, dir: PathBuf, pages: PathBuf) -> Filled;
@@ -334,6 +335,9 @@ impl SleepOps for LazyRuntime {
     delegate! {
         sleep(members: Vec<ContainerId>, platform: Platform, ends_at_boot: bool) -> ();
         wake(container: ContainerId, platform: Platform) -> ();
+        make_ready(container: ContainerId, platform: Platform) -> ();
+        make_unready(container: ContainerId) -> ();
+        ready_sleepers() -> BTreeMap<ContainerId, bool>;
         awaited_addresses(most: Duration) -> BTreeSet<Address>;
         received_packets(container: ContainerId) -> Option<u64>;
         own_cpu_time(container: ContainerId) -> Option<Duration>;
@@ -360,6 +364,10 @@ impl PodOps for LazyRuntime {
 }
 
 impl NetworkOps for LazyRuntime {
+    delegate! {
+        send_ahead(address: Address, sink: PacketSink) -> ();
+    }
+
     fn route(&self, address: Address, next_hop: NextHop) -> Answer<'_, ()> {
         Box::pin(async move {
             self.next_hops.lock().await.insert(address, next_hop);

@@ -3,6 +3,7 @@
 use futures::future::join_all;
 
 use super::config::EngineKind;
+use super::containers::SleepOps;
 use super::engine::runc::{apparmor, conmon};
 use super::lazy::LazyRuntime;
 use super::network::{BRIDGE, host_firewall, iptables, netlink, nft};
@@ -19,7 +20,8 @@ pub async fn stop_containers(runtime: &LazyRuntime) -> Result<usize, Error> {
     let running = running.filter(|found| !runtime.sleepers.is_asleep(&found.spec.deploy.container));
     let stopped = join_all(running.map(|found| runtime.stop(found.spec.deploy.container))).await;
     let count = stopped.len();
-    stopped.into_iter().collect::<Result<(), Error>>().map(|()| count)
+    let cancelled = join_all(runtime.sleepers.all().iter().map(|sleep| runtime.make_unready(sleep.leader()))).await;
+    stopped.into_iter().chain(cancelled).collect::<Result<(), Error>>().map(|()| count)
 }
 
 /// Removes the network and IPC namespaces of groups, the mounts of Pods, and the markers of LAN addresses.

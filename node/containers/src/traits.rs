@@ -196,6 +196,12 @@ pub trait MigrationOps: StateOps + ImageOps {
     /// Source: opens a stream that serves the frozen container's memory until the target closes it.
     fn pages(&self, container: ContainerId) -> Answer<'_, UnixStream>;
 
+    /// As [`Self::pages`]. The stream begins with up to `bytes` of the pages that were written since their pre-copy.
+    #[doc(hidden)]
+    fn pages_unasked(&self, container: ContainerId, _bytes: u64) -> Answer<'_, UnixStream> {
+        self.pages(container)
+    }
+
     /// Target: restores the prepared container from the checkpoint in the directory, and holds it before its first instruction.
     /// Pages are requested at the Unix socket `pages`. A no-op if it is restored or stateless.
     fn restore(&self, container: ContainerId, dir: PathBuf, pages: PathBuf) -> Answer<'_, ()>;
@@ -410,4 +416,10 @@ fn no_standby<T: Send + 'static>() -> Answer<'static, T> {
 pub trait NetworkOps: Send + Sync + Debug {
     /// Sets the next hop for a container's address.
     fn route(&self, address: Address, next_hop: NextHop) -> Answer<'_, ()>;
+
+    /// Sends copies of the packets that are held for an address, until it has a next hop again.
+    #[doc(hidden)]
+    fn send_ahead(&self, _address: Address, _sink: crate::network::PacketSink) -> Answer<'_, ()> {
+        Box::pin(std::future::ready(Ok(())))
+    }
 }

@@ -396,6 +396,7 @@ fn site_machine(
     let site = Site::new(site_config, first_sequence(&config.data_dir, context.started))
         .with_capabilities(capabilities)
         .with_placement(config.placement)
+        .with_early_handoffs(config.early_handoffs)
         .with_mobility(config.mobility)
         .with_transfer_limit(config.transfer_limit.map(|limit| godwit_protocol::Bytes(limit.get())))
         .with_guest_memory(config.admission.guest_ceiling.1)
@@ -436,6 +437,7 @@ fn recover_routes(context: &SiteContext, packets: Packets, history: &History) ->
     for (client, enrollment) in state.clients() {
         routes.client_enrolled(*client, enrollment.address);
     }
+    routes.follow_attempts(&state);
     routes
 }
 

@@ -38,6 +38,7 @@ use crate::link::{Link, Listener, RuntimeStatus};
 use crate::restore::{self, Engine, Error};
 use crate::settings::Settings;
 use crate::state::PidFile;
+use crate::{AWAITED, DETACHED};
 
 /// The environment variable that gives an anchor the pid of the holder of its container's namespaces.
 pub const HOLDER: &str = "GODWIT_HOLDER";
@@ -110,8 +111,8 @@ pub fn stay(args: &CreateArgs, spec: &Spec, handoff: &Path, holder: i32) -> Resu
     let pod_pid_file = spec.annotations().as_ref().and_then(|all| all.get(crate::pod::PID_ANNOTATION)).map(Path::new);
     let ran = restore::watched(handoff, |site| {
         let call = called(&handoff.join(SOCKET)).map_err(at("wait for the engine to start the container"))?;
-        // A Pod's `start` returns at once, so its connection is not watched.
-        if pod_pid_file.is_none() {
+        // A Pod's `start` and a detached one return at once, so their connections are not watched.
+        if pod_pid_file.is_none() && !handoff.join(DETACHED).exists() {
             let ear = call.ear().try_clone_to_owned().map_err(at("watch the engine's connection"))?;
             ties.push(tie(ear, ContainerView::by(holder.pid)?, &decided));
             engine = Some(call);
@@ -160,6 +161,9 @@ pub fn second(ward: u32) {
 /// Handles `start`: wakes the anchor that [`create`] spawned, and waits for the restore. `None` if the container has no anchor.
 pub fn start(args: &StartArgs) -> Option<Result<(), Error>> {
     let handoff = fs::read_link(args.root.join(&args.id).join(LINK)).ok()?;
+    if handoff.join(DETACHED).exists() {
+        return Some(wake(args));
+    }
     godwit_deadline::set_scale(Settings::read(&handoff).deadline_scale);
     let started = Link::call(&handoff.join(SOCKET), Some(scaled(CALLING)))
         .and_then(|mut anchor| anchor.hear::<RuntimeStatus>(None));
@@ -176,6 +180,11 @@ pub(crate) fn wake(args: &StartArgs) -> Result<(), Error> {
     let Ok(handoff) = fs::read_link(args.root.join(&args.id).join(LINK)) else { return Ok(()) };
     godwit_deadline::set_scale(Settings::read(&handoff).deadline_scale);
     Ok(Link::call(&handoff.join(SOCKET), Some(scaled(CALLING))).map(drop)?)
+}
+
+/// Whether the container with this state directory of runc runs for its engine, but only waits for its images.
+pub(crate) fn is_detached(state: &Path) -> bool {
+    [DETACHED, AWAITED].iter().all(|file| state.join(LINK).join(file).exists())
 }
 
 /// Finds a container's init process from the `pid` that its engine reports. A `pid` in the caller's own pid namespace is an

@@ -58,6 +58,12 @@ pub fn main() -> ExitCode {
             }
             ExitCode::FAILURE
         }
+        None if enters_sleeper(&arguments) => {
+            let why = "godwit: the container sleeps: use `godwit exec`, or `godwit wake` it first";
+            eprintln!("{why}");
+            arguments.windows(2).filter(|pair| pair[0] == "--log").for_each(|pair| report(Path::new(&pair[1]), why));
+            ExitCode::FAILURE
+        }
         None => {
             if let Err(error) = prepare_exec(&mut arguments) {
                 eprintln!("godwit: join the supervisor of the container's baseline: {error}");
@@ -120,6 +126,11 @@ fn add_lan_address(made: &StartArgs) -> Option<Error> {
     let (_, handoff) = handoff(Path::new(crate::state::label(&state, "bundle")?))?;
     let applied = crate::lan::apply_marker(&handoff, state["init_process_pid"].as_u64()?);
     applied.err().map(|error| Error::Io("add the LAN address", error))
+}
+
+/// Whether the call is an `exec` in a ready sleeper, whose checkpoint a change of its files would void.
+fn enters_sleeper(arguments: &[OsString]) -> bool {
+    exec_target(arguments).is_some_and(|(root, id)| anchor::is_detached(&Path::new(&arguments[root]).join(id)))
 }
 
 /// For `exec --process`, joins the container's supervisor and its time namespace, and adapts runc's arguments.

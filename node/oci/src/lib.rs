@@ -77,6 +77,11 @@ pub const SOCKET: &str = "runtime.sock";
 /// A file that exists in the handoff directory while the site awaits the container. Without it, `create` is left to runc.
 pub const AWAITED: &str = "entering.json";
 
+/// A file that exists in the handoff directory if the images may never come, as for a sleeper. The engine's `start` then returns at
+/// once, so that the engine does not keep the container locked, and [`COMING`] does not apply.
+#[doc(hidden)]
+pub const DETACHED: &str = "detached";
+
 /// A file in the handoff directory that the runtime locks with flock(2) until the container runs or the restore has failed.
 pub const LOCK: &str = "runtime.lock";
 

@@ -26,7 +26,7 @@ use crate::quota::Lifted;
 use crate::settings::Settings;
 use crate::state::{self, Adoption, PidFile};
 use crate::synced::PreparedTmpfs;
-use crate::{AWAY, CGROUP, COMING, LOCK, MOUNTS, NAMESPACES, SOCKET};
+use crate::{AWAY, CGROUP, COMING, DETACHED, LOCK, MOUNTS, NAMESPACES, SOCKET};
 
 /// Timeout of CRIU's restore. A large container without its memory takes well under a second, or several on a busy machine.
 /// Anything longer is a hang, for example on a page that CRIU itself touches and the source does not send.
@@ -140,7 +140,7 @@ pub(crate) fn enter(
     let mounts = Mounts::make(&seen.tmpfs(spec), volumes(spec).as_deref(), &below, holder.pid)?;
     let synced = PreparedTmpfs::announce(&seen, spec, handoff).map_err(|error| Error::Io("prepare a tmpfs", error))?;
     let stands = RuntimeStatus::Prepared { container: args.id.clone(), holder: holder.pid };
-    let (stdio, work, lazy) = match site.ask(&stands, Some((scaled(AWAY), scaled(COMING))))? {
+    let (stdio, work, lazy) = match site.ask(&stands, Some(scaled(AWAY)), Some(scaled(COMING)))? {
         SiteCommand::Expect { stdio, work, lazy } => (stdio, work, lazy),
         other => return Err(not_due(&other)),
     };
@@ -158,9 +158,12 @@ pub(crate) fn enter(
     // The parent, a process of the engine, represents the host: the anchor itself is in the container's network namespace.
     let fresh = Fresh::of(spec, holder.pid, nix::unistd::getppid().as_raw());
     let fresh = fresh.map_err(|error| Error::Io("inspect the container's holder process", error))?;
-    let images = match site.ask(&RuntimeStatus::Ready { holder: holder.pid }, Some((scaled(AWAY), scaled(COMING))))? {
-        SiteCommand::Restore { images } => images,
-        other => return Err(not_due(&other)),
+    let coming = (!handoff.join(DETACHED).exists()).then(|| scaled(COMING));
+    let images = match site.ask(&RuntimeStatus::Ready { holder: holder.pid }, Some(scaled(AWAY)), coming) {
+        Ok(SiteCommand::Restore { images }) => images,
+        // A site may stop while a sleeper is ready. That is no error for the container's log.
+        Err(Broken::Silent(..)) if coming.is_none() => return Err(Error::Cancelled),
+        other => return Err(not_due(&other?)),
     };
     synced.iter().try_for_each(PreparedTmpfs::limit).map_err(|error| Error::Io("fit the files into a tmpfs", error))?;
     let held = begun.restore(&images, site.ear(), Instant::now() + scaled(RESTORING)).inspect_err(|_| {
@@ -277,7 +280,7 @@ fn await_release(
     let status = RuntimeStatus::Held { pid: held.tree().pids().next().unwrap_or(0) };
     let soon = || Instant::now() + scaled(RELEASING);
     loop {
-        match site.ask(&status, None)? {
+        match site.ask(&status, None, None)? {
             SiteCommand::Finish => held = held.finish_if(&mut check, soon())?,
             SiteCommand::Release => break,
             other => {
@@ -326,10 +329,13 @@ pub(crate) struct Site {
 }
 
 impl Site {
-    /// Reports a status, and waits for the site's next command. `timeouts` bounds each reconnect and the whole wait, in that
-    /// order; `None` waits forever.
-    fn ask(&mut self, stands: &RuntimeStatus, timeouts: Option<(Duration, Duration)>) -> Result<SiteCommand, Broken> {
-        let (away, all) = timeouts.unzip();
+    /// Reports a status, and waits for the site's next command. `away` bounds each reconnect, and `all` the whole wait.
+    fn ask(
+        &mut self,
+        stands: &RuntimeStatus,
+        away: Option<Duration>,
+        all: Option<Duration>,
+    ) -> Result<SiteCommand, Broken> {
         let until = all.map(|all| Instant::now() + all);
         loop {
             let left = until.map(|until| until.saturating_duration_since(Instant::now()));

@@ -4,6 +4,7 @@
 //! This crate is internal. Its name begins with the daemon's, so that a log filter on the daemon covers it.
 #![allow(missing_docs)] // Many items are public only for the daemon.
 
+mod attempts;
 pub mod balancing;
 mod direct;
 pub mod names;
@@ -29,7 +30,7 @@ use godwit_containers::NextHop;
 use godwit_containers::network::LocalNetworks;
 use godwit_containers::traits::NetworkOps;
 use godwit_file::WriteOptions;
-use godwit_protocol::{Address, ClientId, ContainerId, SiteId};
+use godwit_protocol::{Address, ClientId, ContainerId, OfferId, SiteId};
 use overlay::Packets;
 use queue::RouteChange::{self, Refresh, Set, Withdraw};
 use queue::RouteQueue;
@@ -49,6 +50,7 @@ pub struct Routes {
     sites: BTreeMap<SiteId, NextHop>,
     containers: BTreeMap<ContainerId, (Address, SiteId)>,
     clients: BTreeMap<ClientId, Address>,
+    attempts: BTreeMap<OfferId, attempts::OpenAttempt>,
     /// The client whose route was refreshed last.
     last_client: ClientId,
     /// The time of the last route refresh, and the last container that it covered.
@@ -86,13 +88,14 @@ impl Routes {
             Some((container.parse().ok()?, site.parse().ok()?))
         };
         let origins = fs::read_to_string(&kept).unwrap_or_default().lines().filter_map(origin).collect();
-        let (sites, containers, clients) = Default::default();
+        let (sites, containers, clients, attempts) = Default::default();
         let last_client = ClientId([0; 32]);
         Self {
             me,
             sites,
             containers,
             clients,
+            attempts,
             last_client,
             again: None,
             origins,
@@ -198,7 +201,9 @@ impl Routes {
 
     /// Records a container's new owner. An arriving container is still frozen, so its local route is left to the resume.
     pub fn moved(&mut self, container: ContainerId, owner: SiteId) {
-        let Some((address, place)) = self.containers.get_mut(&container) else { return };
+        let Some((address, place)) = self.containers.get_mut(&container).filter(|(_, place)| *place != owner) else {
+            return;
+        };
         let (address, before) = (*address, std::mem::replace(place, owner));
         self.packets.container_at(address, owner);
         if owner == self.me {

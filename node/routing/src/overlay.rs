@@ -15,11 +15,12 @@
 //! Invariant: through this site a member can send only packets to or from a container of the mesh, and none to this
 //! site's own address in the containers' range.
 //! Invariant: a packet whose source is a container or a vehicle is accepted only from a site at which that sender has been, or
-//! from a former site of the destination container, which forwards packets.
+//! from a former site of the destination container, which forwards packets. Both sites of an early handoff count.
 //!
 //! Non-goal: guaranteeing that only a client's gateway receives the replies to it. A client may change its gateway at
 //! any time, and a member that spoofs its packets looks the same until the client sends again.
 
+mod attempts;
 mod notice;
 
 use std::collections::{HashMap, HashSet};
@@ -59,7 +60,10 @@ const RETRY_COOLDOWN: Duration = Duration::from_secs(5);
 
 /// A handle to the overlay's forwarding tables. Clones share them.
 #[derive(Clone, Debug)]
-pub struct Packets(Arc<Mutex<Places>>);
+pub struct Packets {
+    places: Arc<Mutex<Places>>,
+    tunnel: Option<Tunnel>,
+}
 
 impl Packets {
     /// Starts forwarding packets between the tunnel device and other sites. Call it once for each endpoint.
@@ -71,7 +75,8 @@ impl Packets {
         leaving: mpsc::Receiver<Vec<u8>>,
         vehicles: Gateway,
     ) -> Self {
-        let packets = Self(Arc::new(Mutex::new(Places::new(net.site(), range))));
+        let packets =
+            Self { places: Arc::new(Mutex::new(Places::new(net.site(), range))), tunnel: Some(tunnel.clone()) };
         tokio::spawn(packets.clone().carry(net.clone(), leaving, vehicles.clone()));
         tokio::spawn(packets.clone().keep_flows(net.clone()));
         let (served, tunnel, refusals) = (packets.clone(), tunnel.clone(), net.refusals());
@@ -90,6 +95,26 @@ impl Packets {
     /// Records the site at which a container runs or is arriving.
     pub fn container_at(&self, address: Address, site: SiteId) {
         self.places().container_at(address.0, site);
+    }
+
+    pub(crate) fn begin_attempt(&self, address: Address, source: SiteId, winner: SiteId) {
+        self.places().begin_attempt(address.0, source, winner);
+    }
+
+    /// Delivers the packets that came ahead of a container, if it is here now.
+    pub(crate) fn end_attempt(&self, address: Address) {
+        let ahead = self.places().end_attempt(address.0);
+        if let Some(mut entrance) = self.tunnel.as_ref().filter(|_| !ahead.is_empty()).map(Tunnel::entrance) {
+            tokio::spawn(async move {
+                for batch in ahead.chunks(AT_ONCE) {
+                    entrance.arrive(batch.iter().map(Vec::as_slice)).await;
+                }
+            });
+        }
+    }
+
+    pub(crate) fn is_for_container(&self, packet: &[u8]) -> bool {
+        Header::of(packet).is_some_and(|header| self.places().container(header.to).is_some())
     }
 
     /// Forgets the container with this address.
@@ -152,6 +177,7 @@ impl Packets {
                 if is_genuine && self.places().admit(header, site) {
                     match notice::parse(&packet) {
                         Some(lease) => leases.push(lease),
+                        None if self.places().take_ahead(header, site, &packet) => {}
                         None => admitted.push(packet),
                     }
                 } else {
@@ -180,7 +206,7 @@ impl Packets {
     }
 
     fn places(&self) -> MutexGuard<'_, Places> {
-        self.0.lock()
+        self.places.lock()
     }
 }
 
@@ -188,7 +214,7 @@ impl Packets {
 impl Packets {
     /// Forwarding tables without a tunnel or an endpoint, for tests.
     pub fn idle(me: SiteId, range: Range) -> Self {
-        Self(Arc::new(Mutex::new(Places::new(me, range))))
+        Self { places: Arc::new(Mutex::new(Places::new(me, range))), tunnel: None }
     }
 
     /// The container's previous site, which gets its replies on connections without a known return path.
@@ -224,6 +250,8 @@ struct Places {
     range: Range,
     /// The containers' locations, by IPv4 address.
     containers: HashMap<Ipv4Addr, Place>,
+    /// The containers' attempts that are early, or that this site has won.
+    attempts: HashMap<Ipv4Addr, attempts::Attempt>,
     /// Return paths: the site for a container's reply, by the reply's header. When `younger` is full, it replaces `older`.
     younger: HashMap<Header, SiteId>,
     older: HashMap<Header, SiteId>,
@@ -239,8 +267,8 @@ struct Places {
 
 impl Places {
     fn new(me: SiteId, range: Range) -> Self {
-        let (containers, younger, older, masqueraded, moved, leases) = Default::default();
-        Self { me, range, containers, younger, older, fragmented: None, masqueraded, moved, leases }
+        let (containers, attempts, younger, older, masqueraded, moved, leases) = Default::default();
+        Self { me, range, containers, attempts, younger, older, fragmented: None, masqueraded, moved, leases }
     }
 
     fn container(&self, address: IpAddr) -> Option<&Place> {
@@ -274,8 +302,12 @@ impl Places {
     fn onward(&mut self, packet: &[u8]) -> Onward {
         let Some(header) = Header::of(packet) else { return Onward::Nowhere };
         if let Some(place) = self.container(header.to) {
-            // A packet for a local container entered the tunnel before the container arrived, and is dropped.
-            return if place.at == self.me { Onward::Nowhere } else { Onward::To(place.at) };
+            if place.at != self.me {
+                return Onward::To(place.at);
+            }
+            // The packet entered the tunnel before the container arrived. Its source sends it ahead again.
+            let arrival = self.attempt(header.to).filter(|attempt| attempt.winner == self.me);
+            return arrival.map_or(Onward::Nowhere, |attempt| Onward::To(attempt.source));
         }
         let datagram = Datagram::of_fragment(header, packet);
         let of_first =
@@ -301,6 +333,8 @@ impl Places {
             || self.container(header.from).is_some_and(|place| place.at == site)
             || has_left(header.from)
             || has_left(header.to)
+            || self.attempt(header.from).is_some_and(|attempt| attempt.winner == site)
+            || self.attempt(header.to).is_some_and(|attempt| attempt.source == site)
     }
 
     /// Whether to accept a packet from `site`. For a client's packet to a container, records `site` as the return path.
@@ -432,6 +466,29 @@ mod tests {
         assert_eq!(places.onward(&sent), Onward::To(GATEWAY));
         places.container_at(THERE, ME);
         assert_eq!(places.onward(&sent), Onward::Nowhere);
+    }
+
+    #[test]
+    fn packets_that_come_ahead_of_a_container_wait_for_it_and_never_go_back() {
+        let (mut places, ahead) = (places(), packet(CLIENT, THERE, [1, 2]));
+        let header = Header::of(&ahead).unwrap();
+        for arrives in [false, true] {
+            assert!(places.take_ahead(header, OTHER, &ahead), "a late one of an earlier attempt");
+            places.begin_attempt(THERE, OTHER, ME);
+            assert!(places.take_ahead(header, OTHER, &ahead) && !places.take_ahead(header, GATEWAY, &ahead));
+            places.container_at(THERE, if arrives { ME } else { OTHER });
+            assert_eq!(places.end_attempt(THERE).len(), usize::from(arrives));
+        }
+        assert!(!places.take_ahead(header, OTHER, &ahead));
+    }
+
+    #[test]
+    fn the_winner_of_an_early_attempt_may_send_as_the_container_until_that_fails() {
+        let (mut places, header) = (places(), Header::of(&packet(THERE, HERE, [1, 2])).unwrap());
+        places.begin_attempt(THERE, OTHER, GATEWAY);
+        assert!(places.may_send(header, GATEWAY));
+        places.end_attempt(THERE);
+        assert!(!places.may_send(header, GATEWAY));
     }
 
     #[test]

@@ -40,4 +40,7 @@ pub enum DirectMessage {
     News(Box<crate::neighbourhood::News>),
     /// A signal in an early attempt. Needs rules 5.
     Early(super::early::EarlyMessage),
+    /// The target of an early attempt, to the source and to the sites of the container's clients: it has taken the container on
+    /// this `Yield`. Only routes follow it. Needs rules 5.
+    Resumed(Signed<Yield>),
 }

@@ -28,6 +28,7 @@ pub const EARLY_RULES: u16 = 5;
 
 /// The consent to an early handoff, on an `Offer` and a `Ready`. The ledger updates the offer's value at each attempt's first `Ready`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[non_exhaustive]
 pub enum Early {
     /// The source consents.
     Offered,
@@ -100,6 +101,13 @@ impl Agreement {
         self.refused = attempt;
         Some(Effect::Journal(JournalEntry::Refusal { offer, container, attempt }))
     }
+}
+
+/// Whether a target has journaled a resume for an offer, and has not found afterwards that its copy never ran.
+#[must_use]
+pub fn may_have_run(journal: &[JournalEntry], offer: OfferId) -> bool {
+    let last = journal.iter().rfind(|entry| entry.offer() == offer);
+    matches!(last, Some(JournalEntry::Resume { .. } | JournalEntry::EarlyResume { .. }))
 }
 
 /// Whether this site has journaled its refusal of an offer's current attempt.

@@ -10,7 +10,7 @@ use crate::handoff::early::{EARLY_RULES, Early, EarlyMessage, Signal};
 use crate::handoff::files::FileMove;
 use crate::handoff::{Input, Stage};
 use crate::id::{ContainerId, OfferId, SiteId};
-use crate::units::Time;
+use crate::units::{Bytes, Time};
 
 impl Site {
     /// Sets whether this site consents to early handoffs, as their source and as their target.
@@ -21,10 +21,24 @@ impl Site {
         self
     }
 
+    pub(super) const fn allows_early_handoffs(&self) -> bool {
+        self.hands_over_early && self.versions.ledger.rules >= EARLY_RULES
+    }
+
+    /// The dirty memory that an offer's source is to send behind its `Yield`: what the link carries until this site's first request
+    /// could be answered. None unless the handoff may be early.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn unasked_bytes(&self, now: Time, offer: &OfferId) -> Option<Bytes> {
+        self.early_stage(offer).filter(|_| self.hands_over_early)?;
+        let source = &self.offers.get(offer)?.source;
+        let round_trip_us = u64::from(self.estimated_round_trip(&self.config.me, source));
+        Some(Bytes(self.link_from(now, source).rate.0.saturating_mul(round_trip_us) / 1_000_000))
+    }
+
     /// The consent for a new offer with these attributes. Only post-copy qualifies: it depends on both hosts until `Done` anyway.
     pub(super) fn early_consent(&self, container: &ContainerId, attributes: &Attributes) -> Option<Early> {
-        let consents = self.hands_over_early
-            && self.versions.ledger.rules >= EARLY_RULES
+        let consents = self.allows_early_handoffs()
             && self.profile(container)?.mode.uses_postcopy()
             && self.deadline.is_none()
             && !attributes.has::<FileMove>()

@@ -14,6 +14,7 @@ use crate::Event;
 use crate::container::{Mode, Profile};
 use crate::device::{BidDevices, MoveWay, OfferedDevices};
 use crate::handoff::Open;
+use crate::handoff::early::Early;
 use crate::id::{ContainerId, ImageId, OfferId, SiteId};
 use crate::machine::SocketKinds;
 use crate::record::bid::Reason;
@@ -98,6 +99,8 @@ pub(super) struct Basis {
     link: Option<Bytes>,
     /// Whether the pages are placed after the resume, although the mode has no post-copy.
     places_late: bool,
+    /// Whether both sites consent to a resume before the commit.
+    is_early: bool,
     /// The kernel that the source runs, if it has been heard. The container may need only an older one.
     source_kernel: Option<(u16, u16)>,
     /// The round trip between source and target.
@@ -110,7 +113,11 @@ impl Basis {
     /// The part of a commit's three one-way delays that no restore hides. A mode without post-copy also fetches pages before it.
     fn wait_us(&self, mode: Mode, work_us: u64) -> u64 {
         let commit = self.quorum_us * 3 / 2;
-        if mode.uses_postcopy() { commit.saturating_sub(work_us / RESTORE_SHARE) } else { commit + self.source_us }
+        match mode.uses_postcopy() {
+            true if self.is_early => 0,
+            true => commit.saturating_sub(work_us / RESTORE_SHARE),
+            false => commit + self.source_us,
+        }
     }
 }
 
@@ -329,7 +336,8 @@ impl Site {
         let lacked = attributes.get().filter(|_| !self.pace.images.contains_key(&open.body.needs.image));
         let (ImageBytes(image), files) = (lacked.unwrap_or_default(), attributes.get().unwrap_or_default());
         let facts = attributes.get()?;
-        Some(Basis { files, image, ..self.basis(facts, &open.source, &open.body.container) })
+        let is_early = self.allows_early_handoffs() && attributes.has::<Early>();
+        Some(Basis { files, image, is_early, ..self.basis(facts, &open.source, &open.body.container) })
     }
 
     fn basis(&self, facts: DowntimeFacts, source: &SiteId, container: &ContainerId) -> Basis {
@@ -341,7 +349,8 @@ impl Site {
         let (files, image, link) = (FileBytes::default(), Bytes(0), self.limited_link(source));
         let places_late = self.places_pages_late(container);
         let source_kernel = self.peers.get(source).map(|peer| peer.capacity.platform.kernel);
-        Basis { facts, files, image, link, places_late, source_kernel, source_us: round_trip(source), quorum_us }
+        let (is_early, source_us) = (self.allows_early_handoffs(), round_trip(source));
+        Basis { facts, files, image, link, places_late, is_early, source_kernel, source_us, quorum_us }
     }
 
     /// The attribute for the offer of a local container. None until a footprint of its group is measured.

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use godwit_ledger::block::Height;
 use godwit_ledger::replica::Commit;
 use godwit_protocol::effect::Effect;
-use godwit_protocol::handoff::early::Early;
+use godwit_protocol::handoff::early::{Early, may_have_run};
 use godwit_protocol::handoff::{Action, JournalEntry, Task};
 use godwit_protocol::record::abort::NeverYielded;
 use godwit_protocol::record::amendment::MeshChange;
@@ -122,12 +122,6 @@ impl World {
         }
         Ok(())
     }
-}
-
-/// Whether a journal says that an offer's copy may have run at its site.
-fn may_have_run(journal: &[JournalEntry], offer: OfferId) -> bool {
-    let last = journal.iter().rfind(|entry| entry.offer() == offer);
-    matches!(last, Some(JournalEntry::Resume { .. } | JournalEntry::EarlyResume { .. }))
 }
 
 #[cfg(test)]

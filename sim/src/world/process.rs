@@ -291,7 +291,7 @@ impl World {
             }
             DirectMessage::Attachment(_) | DirectMessage::Fix(_) => self.told_of_vehicle(from, at, word),
             DirectMessage::Early(message) => self.step_site(at, site::Input::Early(self.hosts[from].id, message)),
-            DirectMessage::ImageWanted { .. } => Ok(()),
+            DirectMessage::ImageWanted { .. } | DirectMessage::Resumed(_) => Ok(()),
             DirectMessage::News(news) => self.hear_news(from, at, *news),
             DirectMessage::Failover(message) => self.told_of_failover(from, at, message),
         }

@@ -14,9 +14,11 @@ mod handoff;
 mod idle;
 mod journal;
 mod ledger;
+mod offload;
 mod report;
 mod scale;
 mod sleep;
+mod unlike;
 mod userfaultfd;
 mod writes;
 
@@ -76,6 +78,10 @@ enum Separate {
     Group(group::GroupArgs),
     /// Measure the downtime of moves to and from sites without userfaultfd
     Userfaultfd(userfaultfd::UserfaultfdArgs),
+    /// Measure stateless moves, and moves to and from a weak site, beside live ones
+    Unlike(unlike::UnlikeArgs),
+    /// Measure offloading beside running all tasks on the device, and all in the cloud
+    Offload(offload::OffloadArgs),
     /// Measure the downtime and the speed of containers with a baseline, beside those without
     Baseline(baseline::BaselineArgs),
     /// Measure what a site pays for the size of its mesh and of the state
@@ -105,6 +111,8 @@ fn main() -> Result<()> {
         Some(Separate::Sleep(args)) => return sleep::run(args),
         Some(Separate::Group(args)) => return group::run(args),
         Some(Separate::Userfaultfd(args)) => return userfaultfd::run(args),
+        Some(Separate::Unlike(args)) => return unlike::run(args),
+        Some(Separate::Offload(args)) => return offload::run(args),
         Some(Separate::Baseline(args)) => return baseline::run(args),
         Some(Separate::Scale(args)) => return scale::run(args),
         None => {}

@@ -73,7 +73,9 @@ fn wake_here(mesh: &Mesh, runs: u8) -> Result<()> {
     }
     let (waking, downtime) = (median(wakings), median(downtimes));
     let ratio = waking.div_duration_f64(downtime);
-    println!("A sleeper of 256 MiB answers after {waking:.0?}: {ratio:.1} downtimes of {downtime:.0?}; the aim is 3.");
+    println!(
+        "A ready sleeper of 256 MiB answers after {waking:.0?}: {ratio:.1} downtimes of {downtime:.0?}; the aim is 1."
+    );
     first.say(&["rm", "--force", "large"]).map(drop)
 }
 

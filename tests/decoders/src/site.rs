@@ -41,7 +41,7 @@ pub fn word(bytes: &[u8]) -> bool {
     let Some(word) = canonical::<DirectMessage>(bytes) else { return false };
     let mesh = MESH.genesis().mesh();
     match word {
-        DirectMessage::Yield(signed) => drop(signed.verify(&mesh)),
+        DirectMessage::Yield(signed) | DirectMessage::Resumed(signed) => drop(signed.verify(&mesh)),
         DirectMessage::Report(signed) => drop(signed.verify(&mesh)),
         DirectMessage::Attachment(signed) => drop(signed.verify(&mesh)),
         DirectMessage::Fix(signed) => drop(signed.verify(&mesh)),

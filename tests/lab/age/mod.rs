@@ -7,14 +7,13 @@ mod readings;
 use anyhow::{Context, Result, ensure};
 use godwit_tests::genesis::Settings;
 use godwit_tests::mesh::Load;
-use godwit_tests::store::{add_sftp_store, make_quick_repository, serve_sftp};
+use godwit_tests::store::{add_sftp_store, import_busybox, make_quick_repository, serve_sftp};
 use godwit_tests::vehicle::Vehicle;
 use godwit_tests::wait::LONG;
 use godwit_tests::{Mesh, Node, Workload};
 use serde_json::{Value, json};
 
 use crate::alone::says;
-use crate::stores::import_busybox;
 use readings::{Readings, check_no_growth};
 
 /// Each round has a power cut, which causes a takeover and a change of seats.

@@ -14,7 +14,7 @@ mod volume_data;
 
 use anyhow::{Context, Result, ensure};
 use godwit_tests::genesis::Settings;
-use godwit_tests::store::{PASSWORD, add_sftp_store, add_store, serve_sftp};
+use godwit_tests::store::{PASSWORD, add_sftp_store, add_store, import_busybox, serve_sftp};
 use godwit_tests::wait::LONG;
 use godwit_tests::{Mesh, Node};
 use serde_json::Value;
@@ -60,13 +60,6 @@ fn await_backup(mesh: &Mesh, node: &Node, container: &str) -> Result<()> {
         ensure!(status["last_ms"].as_u64() > Some(now), "{status}");
         Ok(())
     })
-}
-
-pub fn import_busybox(node: &Node) -> Result<()> {
-    node.site().lab().add(&["busybox-static"])?;
-    let import = "cd $(mktemp -d); chmod 755 .; mkdir -p usr/bin; cp /usr/bin/busybox usr/bin
-        /usr/bin/busybox --install -s $PWD/usr/bin; tar -c . | docker import - busybox";
-    node.site().shell(import).map(drop)
 }
 
 /// Gives a site this machine's restic, which on Debian 12 is the oldest that works.

@@ -26,7 +26,7 @@ use godwit_protocol::handoff::direct::DirectMessage;
 use godwit_protocol::site::Input;
 use godwit_protocol::vehicle::Attachment;
 use godwit_protocol::version::Announcement;
-use godwit_protocol::{Address, ClientId, SiteId, Time, Verified};
+use godwit_protocol::{Address, ClientId, OfferId, SiteId, Time, Verified};
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::directory::Proof;
@@ -144,6 +144,12 @@ impl Gateway {
     #[must_use]
     pub fn client_rules(&self) -> BTreeMap<ClientId, u16> {
         self.table().client_rules()
+    }
+
+    /// Sends clients' packets to the winner of an early attempt, which has taken the offer's containers, until the ledger follows.
+    #[doc(hidden)]
+    pub fn taken(&self, offer: OfferId) {
+        self.table().taken(offer);
     }
 
     /// Keeps a member's announcement for the clients.

@@ -12,7 +12,7 @@ use godwit_protocol::handoff::direct::DirectMessage;
 use godwit_protocol::site::Input;
 use godwit_protocol::vehicle::Attachment;
 use godwit_protocol::version::Announcement;
-use godwit_protocol::{Address, ClientId, ContainerId, Signable, Signed, SiteId, Verified, encode};
+use godwit_protocol::{Address, ClientId, ContainerId, OfferId, Signable, Signed, SiteId, Verified, encode};
 use quinn::Connection;
 use tracing::info;
 
@@ -49,6 +49,8 @@ pub(super) struct Table {
     /// Enrolled clients only, so the ledger bounds their number.
     vehicles: HashMap<ClientId, Vehicle>,
     repeated: Instant,
+    /// The winners that run their offers' containers ahead of the ledger.
+    takers: HashMap<OfferId, SiteId>,
 }
 
 #[derive(Default)]
@@ -141,6 +143,7 @@ impl Table {
             joins: None,
             vehicles: HashMap::new(),
             repeated: Instant::now(),
+            takers: HashMap::new(),
         }
     }
 
@@ -160,6 +163,7 @@ impl Table {
             is_enrolled
         });
         self.bindings.iter_mut().for_each(|bindings| bindings.follow(&self.state, &state));
+        self.takers.retain(|offer, taker| state.taker(offer) == Some(*taker));
         self.state = state;
         for client in self.served() {
             self.tell_parties(client);
@@ -170,6 +174,10 @@ impl Table {
     pub fn follow_on_chain(&mut self, state: State, certificate: Certificate) {
         self.directory.advance_on_chain(state.clone(), certificate);
         self.follow(state, None);
+    }
+
+    pub fn taken(&mut self, offer: OfferId) {
+        self.takers.extend(self.state.taker(&offer).map(|taker| (offer, taker)));
     }
 
     pub fn note_rules(&mut self, client: ClientId, rules: u16) {
@@ -302,7 +310,8 @@ impl Table {
             return Err(Refusal::Spoofed);
         }
         let container = self.container_of(client, destination).ok_or(Refusal::Unbound)?;
-        self.site.send_packet(container.owner, packet);
+        let taker = container.open.and_then(|offer| self.takers.get(&offer).copied());
+        self.site.send_packet(taker.unwrap_or(container.owner), packet);
         Ok(())
     }
 

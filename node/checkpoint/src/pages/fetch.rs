@@ -8,7 +8,7 @@ use super::page_size;
 use super::push_window::{PUSH, PushWindow, WINDOW_MAX};
 use super::space::Run;
 use super::state::{Event, Origin};
-use super::wire::{Batch, Content, Request};
+use super::wire::{Batch, Content, Request, UNASKED_MAX};
 use super::worker::Worker;
 
 /// The most pages in deferred fills: a full push window, and as much again for faults. Without this limit, a source
@@ -47,6 +47,7 @@ impl Worker {
                     shared.woken();
                 }
             }
+            LinkEvent::Batch(batch) if batch.is_unasked => self.keep_unasked(batch),
             LinkEvent::Batch(batch) if self.state.requests.is_some() => self.take_batch(&batch)?,
             // Drop a batch from a refused connection; its pages are requested again.
             LinkEvent::Batch(_) => {}
@@ -67,6 +68,20 @@ impl Worker {
         self.breaker.cut();
     }
 
+    /// Keeps pages that came without a request. Those beyond the limit are dropped, and requested later.
+    fn keep_unasked(&mut self, batch: Batch) {
+        self.state.unasked_pages += (batch.bytes.len() as u64 / page_size()).max(1);
+        self.state.unasked.extend((self.state.unasked_pages <= UNASKED_MAX).then_some(batch));
+    }
+
+    /// Fills the pages that came without a request, once CRIU has mapped all memory or a thread waits for a page.
+    pub(super) fn fill_unasked(&mut self) -> Result<(), ServiceError> {
+        if self.state.mapped || self.state.spaces.values().any(|served| !served.waiting.is_empty()) {
+            std::mem::take(&mut self.state.unasked).iter().try_for_each(|batch| self.take_batch(batch))?;
+        }
+        Ok(())
+    }
+
     fn take_batch(&mut self, batch: &Batch) -> Result<(), ServiceError> {
         if self.state.kept() > DEFERRED_MAX * page_size() {
             self.refuse("more pages than were requested");
@@ -82,7 +97,7 @@ impl Worker {
         let now = Instant::now();
         for entry in &batch.entries {
             let (pid, image, pages) = (entry.pid, entry.address, u64::from(entry.pages));
-            let pushed = self.state.push_window.arrived(pid, image, pages, now);
+            let pushed = if batch.is_unasked { pages } else { self.state.push_window.arrived(pid, image, pages, now) };
             let origin = if pushed > 0 && pages > 1 { Origin::Push } else { self.origin(pid, image, pushed) };
             let content = match &entry.content {
                 Content::Bytes(range) => Some(&batch.bytes[range.clone()]),

@@ -49,6 +49,9 @@ const LOG_MAX: usize = 1 << 20;
 /// How often the guard checks its deadlines, and whether killed tasks have exited.
 const TICK_MS: u16 = 20;
 
+/// The same until CRIU connects, which for a sleeper may take months.
+const IDLE_TICK_MS: u16 = 1000;
+
 /// A guard's paths and timeouts.
 #[derive(Debug, Clone)]
 pub struct Config {
@@ -239,7 +242,8 @@ impl<'a> Guard<'a> {
         let mut polled = vec![PollFd::new(self.control.as_fd(), PollFlags::POLLIN)];
         polled.extend(criu.into_iter().chain(self.service.as_ref().map(AsFd::as_fd)).map(readable));
         let settled = matches!(self.criu, Criu::Finished) && self.service.is_some() && !self.killing;
-        let timeout = if settled { PollTimeout::NONE } else { PollTimeout::from(TICK_MS) };
+        let tick = if matches!(self.criu, Criu::Awaited(_)) { IDLE_TICK_MS } else { TICK_MS };
+        let timeout = if settled { PollTimeout::NONE } else { PollTimeout::from(tick) };
         match poll(&mut polled, timeout) {
             Ok(_) | Err(Errno::EINTR) => {}
             Err(errno) => return Err(GuardError::Wait(errno)),

@@ -11,12 +11,14 @@
 //! | 1 | version, 1 |
 //! | 4108 for each page | pid in the images (i32), address (u64), both little-endian; content |
 
+use std::collections::VecDeque;
 use std::io;
 use std::ops::Range;
 use std::path::Path;
 
 use super::image::{ImageError, lazy_runs, run_end};
 use super::store::{MemoryStore, Store};
+use super::wire::UNASKED_MAX;
 use super::{page_bytes, page_size};
 use crate::dirty::{self, ranges};
 use crate::precopy::Valid;
@@ -52,34 +54,63 @@ pub enum PrefetchError {
 /// # Errors
 /// [`PrefetchError`].
 pub fn pack(images: &Path, tasks: &[(i32, i32)], valid: &Valid) -> Result<Vec<u8>, PrefetchError> {
-    let mut runs: Vec<(i32, i32, Range<u64>)> = Vec::new();
-    // Zombies have no memory.
-    let live = tasks.iter().filter(|(image, _)| images.join(format!("mm-{image}.img")).exists());
-    for &(image, pid) in live {
-        let lazy: Vec<_> =
-            lazy_runs(images, image)?.iter().map(|run| run.address..run.address + run.pages * page_size()).collect();
-        let missing = ranges::subtract(&lazy, valid.get(&image).map_or(&[], Vec::as_slice));
-        runs.extend(missing.into_iter().map(|range| (image, pid, range)));
-    }
-    runs.sort_by_key(|(_, _, range)| range.end - range.start);
-    let mut room = (PAGES_MAX * page_bytes()) as u64;
-    let mut packed = vec![VERSION];
-    for (image, pid, range) in runs {
-        let bytes = range.end - range.start;
-        if bytes > room {
-            break;
+    MissingPages::of(images, tasks, valid)?.pack_shortest()
+}
+
+/// Runs of pages that a target lacks, the shortest first. Each has its task's pid in the images, and on this host.
+#[doc(hidden)]
+#[derive(Clone, Debug, Default)]
+pub struct MissingPages(pub(super) VecDeque<(i32, i32, Range<u64>)>);
+
+impl MissingPages {
+    /// The pages that are neither in the images nor `valid`.
+    pub fn of(images: &Path, tasks: &[(i32, i32)], valid: &Valid) -> Result<Self, PrefetchError> {
+        let mut runs = Vec::new();
+        // Zombies have no memory.
+        let live = tasks.iter().filter(|(image, _)| images.join(format!("mm-{image}.img")).exists());
+        for &(image, pid) in live {
+            let lazy: Vec<_> = lazy_runs(images, image)?
+                .iter()
+                .map(|run| run.address..run.address + run.pages * page_size())
+                .collect();
+            let missing = ranges::subtract(&lazy, valid.get(&image).map_or(&[], Vec::as_slice));
+            runs.extend(missing.into_iter().map(|range| (image, pid, range)));
         }
-        room -= bytes;
-        let mut content = vec![0; super::bytes(bytes / page_size())];
-        let read = dirty::read_pages(pid, std::slice::from_ref(&range), &mut content)?;
-        let addresses = read.into_iter().flat_map(|range| range.step_by(page_bytes()));
-        for (address, page) in addresses.zip(content.chunks_exact(page_bytes())) {
-            packed.extend(image.to_le_bytes());
-            packed.extend(address.to_le_bytes());
-            packed.extend(page);
-        }
+        runs.sort_by_key(|(_, _, range)| range.end - range.start);
+        Ok(Self(runs.into()))
     }
-    zstd::bulk::compress(&packed, LEVEL).map_err(PrefetchError::Compress)
+
+    /// Takes the runs that fit into the file of prefetched pages, and returns its content.
+    pub fn pack_shortest(&mut self) -> Result<Vec<u8>, PrefetchError> {
+        let mut room = (PAGES_MAX * page_bytes()) as u64;
+        let mut packed = vec![VERSION];
+        while let Some((image, pid, range)) = self.0.front().filter(|(.., range)| range.end - range.start <= room) {
+            let bytes = range.end - range.start;
+            room -= bytes;
+            let mut content = vec![0; super::bytes(bytes / page_size())];
+            let read = dirty::read_pages(*pid, std::slice::from_ref(range), &mut content)?;
+            let addresses = read.into_iter().flat_map(|range| range.step_by(page_bytes()));
+            for (address, page) in addresses.zip(content.chunks_exact(page_bytes())) {
+                packed.extend(image.to_le_bytes());
+                packed.extend(address.to_le_bytes());
+                packed.extend(page);
+            }
+            self.0.pop_front();
+        }
+        zstd::bulk::compress(&packed, LEVEL).map_err(PrefetchError::Compress)
+    }
+
+    /// The first pages, up to `bytes` and to the most that a target takes without a request.
+    #[must_use]
+    pub fn first(&self, bytes: u64) -> Self {
+        let mut room = (bytes / page_size()).min(UNASKED_MAX) * page_size();
+        let fit = |(image, pid, range): &(i32, i32, Range<u64>)| {
+            let bytes = room.min(range.end - range.start);
+            room -= bytes;
+            (bytes > 0).then(|| (*image, *pid, range.start..range.start + bytes))
+        };
+        Self(self.0.iter().map_while(fit).collect())
+    }
 }
 
 /// Decodes the output of [`pack`] into a store that falls back to `rest` for other pages.

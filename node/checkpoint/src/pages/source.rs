@@ -13,6 +13,7 @@ use parking_lot::{Condvar, Mutex};
 
 use super::connection::Connection;
 use super::error::WireError;
+use super::prefetch::MissingPages;
 use super::wire::{Batcher, Request, greet, greeted};
 use super::{Store, bytes, page_size};
 use crate::dirty;
@@ -69,12 +70,13 @@ pub struct Server {
     sent: Arc<Sent>,
     /// A saved checkpoint's memory, which is served in place of live tasks.
     saved: Option<Arc<dyn SharedStore>>,
+    unasked: MissingPages,
 }
 
 impl Server {
     /// Creates a server for frozen tasks. `tasks` maps each task's pid in CRIU's images to its pid on this host.
     pub fn new(tasks: impl IntoIterator<Item = (i32, Pid)>) -> Self {
-        Self { tasks: tasks.into_iter().collect(), sent: Arc::default(), saved: None }
+        Self { tasks: tasks.into_iter().collect(), sent: Arc::default(), saved: None, unasked: MissingPages::default() }
     }
 
     /// Serves the memory of a saved checkpoint.
@@ -94,6 +96,13 @@ impl Server {
     #[must_use]
     pub fn after(self, sent: Arc<Sent>) -> Self {
         Self { sent, ..self }
+    }
+
+    /// Sets the pages that are sent before the first answer.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn beginning_with(self, unasked: MissingPages) -> Self {
+        Self { unasked, ..self }
     }
 
     /// Answers one target until it has all pages or the connection ends.
@@ -141,16 +150,22 @@ impl Server {
         greet(write).map_err(WireError::Lost)?;
         let mut batcher = Batcher::new().map_err(WireError::Lost)?;
         let mut content = vec![0; bytes(PORTION)];
-        while let Some(run) = queue.next() {
-            let read = match run {
-                Some(run) => self.add(run, &mut content, &mut batcher),
-                None => Ok(()),
-            };
+        let mut send = |run: Option<Run>, is_unasked: bool| {
+            if is_unasked {
+                batcher.mark_unasked();
+            }
+            let read = run.map_or(Ok(()), |run| self.add(run, &mut content, &mut batcher));
             let sent = batcher.finish(|batch| write.write_all(batch).and_then(|()| write.flush()));
             sent.map_err(WireError::Lost)?;
-            read?;
+            read
+        };
+        for (pid, _, range) in &self.unasked.0 {
+            for address in range.clone().step_by(bytes(PORTION)) {
+                let pages = PORTION.min((range.end - address) / page_size());
+                send(Some(Run { pid: *pid, address, pages, had: false }), true)?;
+            }
         }
-        Ok(())
+        std::iter::from_fn(|| queue.next()).try_for_each(|run| send(run, false))
     }
 
     fn add(&self, run: Run, content: &mut [u8], batcher: &mut Batcher) -> Result<(), ServeError> {
@@ -301,6 +316,20 @@ mod tests {
         let (mut content, mut batcher) = (vec![0; size], Batcher::new().unwrap());
         Server::new([(1, Pid::this())]).add(run, &mut content, &mut batcher).unwrap();
         assert_eq!(content, vec![7; size]);
+    }
+
+    #[test]
+    fn the_first_missing_pages_are_sent_without_a_request() {
+        let (memory, queue, mut sent) = (vec![7_u8; bytes(51)], Queue::default(), Vec::new());
+        let start = (memory.as_ptr().addr() as u64).next_multiple_of(page_size());
+        let missing = MissingPages([(1, 0, start..start + 50 * page_size())].into());
+        queue.end();
+        let server = Server::new([(1, Pid::this())]).beginning_with(missing.first(40 * page_size()));
+        server.answer(&mut sent, &queue).unwrap();
+        let (mut sent, mut batches) = (&sent[..], super::super::wire::Unbatcher::new());
+        greeted(&mut sent).unwrap();
+        let batches = std::iter::from_fn(|| batches.read(&mut sent).ok()).filter(|batch| batch.is_unasked);
+        assert_eq!(batches.flat_map(|batch| batch.entries).map(|entry| entry.pages).sum::<u32>(), 40);
     }
 
     #[test]

@@ -34,6 +34,8 @@
 //! not a hash's 32, and the target need not hash each page.) *Unreadable* pages are lost: the source's task does not
 //! have them. *Same* pages equal their pre-copied versions.
 //!
+//! A body that begins with the byte 6 answers no request. Only the first stream of an early handoff has such batches.
+//!
 //! Invariant: the peer's input is bounded before it is parsed, and verified by its hash before it is used.
 
 use std::collections::{HashMap, VecDeque};
@@ -53,6 +55,10 @@ pub(crate) const RUN_MAX: u32 = 4096;
 /// The number of recent raw pages that a repeat may refer to; the target keeps these 4 MiB.
 const REPEATS_MAX: usize = 1024;
 const ENTRY_HEAD: usize = 17;
+
+/// The first byte of a batch that answers no request, and the most pages in all such batches.
+const UNASKED: u8 = 6;
+pub(super) const UNASKED_MAX: u64 = 1024;
 /// The flag in a request's kind byte that says that the target holds pre-copied versions of the pages.
 const HAD: u8 = 16;
 /// The bytes that a batch's body may hold besides raw pages.
@@ -174,6 +180,11 @@ impl Batcher {
         })
     }
 
+    /// Marks the batch, which is still empty, as one that answers no request.
+    pub fn mark_unasked(&mut self) {
+        self.body.push(UNASKED);
+    }
+
     /// Adds a run of pages. The caller adds at most [`BATCH_PAGES_MAX`] to a batch.
     pub fn pages(&mut self, pid: i32, address: u64, content: &[u8]) {
         for (index, page) in content.chunks_exact(page_bytes()).enumerate() {
@@ -282,6 +293,7 @@ pub(super) struct Entry {
 pub(super) struct Batch {
     pub bytes: Vec<u8>,
     pub entries: Vec<Entry>,
+    pub is_unasked: bool,
     /// The frame's size on the wire.
     pub wire_bytes: u64,
     /// The BLAKE3 of the uncompressed body.
@@ -311,7 +323,8 @@ impl Unbatcher {
     }
 
     fn parse(&mut self, mut bytes: Vec<u8>, wire_bytes: u64, hash: blake3::Hash) -> Result<Batch, WireError> {
-        let (mut at, end, mut entries, mut repeats) = (0, bytes.len(), Vec::new(), 0);
+        let is_unasked = bytes.first() == Some(&UNASKED);
+        let (mut at, end, mut entries, mut repeats) = (usize::from(is_unasked), bytes.len(), Vec::new(), 0);
         while at < end {
             let mut head = bytes.get(at..end).unwrap_or_default();
             let short = |_| WireError::Broken("truncated entry");
@@ -346,7 +359,7 @@ impl Unbatcher {
             };
             entries.push(Entry { pid, address, pages, content });
         }
-        Ok(Batch { bytes, entries, wire_bytes, hash })
+        Ok(Batch { bytes, entries, is_unasked, wire_bytes, hash })
     }
 
     fn keep(&mut self, pages: &[u8]) {

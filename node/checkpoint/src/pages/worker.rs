@@ -30,7 +30,7 @@ use super::state::{Event, Progress, Shared};
 use super::store::Store;
 use super::takeover::Takeover;
 use super::task_memory::TaskMemory;
-use super::wire::Request;
+use super::wire::{Batch, Request};
 
 /// The longest `poll` timeout, so that deadlines are checked at least this often.
 pub(super) const TICK_MS: u16 = 50;
@@ -77,6 +77,9 @@ pub(super) struct State {
     /// The queue of requests to the source; `None` while there is no connection.
     pub requests: Option<Sender<Request>>,
     pub push_window: PushWindow,
+    /// The batches that answer no request and are not filled yet, and the pages in all such batches so far.
+    pub unasked: Vec<Batch>,
+    pub unasked_pages: u64,
     pub heard: Instant,
     pub silent: bool,
 }
@@ -98,6 +101,8 @@ impl State {
             early: VecDeque::new(),
             requests: None,
             push_window: PushWindow::new(),
+            unasked: Vec::new(),
+            unasked_pages: 0,
             heard: Instant::now(),
             silent: false,
         }
@@ -160,6 +165,7 @@ impl Worker {
             let heard = self.hear()?;
             self.watch_if_all_are_held()?;
             let tried = self.try_again()?;
+            self.fill_unasked()?;
             self.ask_ahead();
             let stored = self.fill_from_store()?;
             self.close_complete_spaces()?;

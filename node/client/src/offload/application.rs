@@ -24,12 +24,14 @@ pub struct Application {
     /// The file's directory, against which paths are resolved.
     #[serde(skip)]
     pub(super) directory: PathBuf,
+    #[serde(skip)]
+    pub(super) work: super::work::LearntWork,
 }
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(super) struct Device {
-    /// As a multiple of the speed for which `work_ms` is given.
+    /// On the same scale as the speeds of the sites.
     pub speed: f64,
     pub compute_watts: f64,
     pub radio_watts: f64,
@@ -68,7 +70,8 @@ const fn twenty() -> f64 {
 #[serde(deny_unknown_fields)]
 pub(super) struct Task {
     pub name: String,
-    /// Its CPU time at speed 1.
+    /// A guess of its time at speed 1, until it has run.
+    #[serde(default)]
     pub work_ms: f64,
     /// The tasks whose outputs, in this order, follow `input` in its input.
     #[serde(default)]
@@ -101,9 +104,19 @@ impl Application {
                 toml::from_str(text.context("it is not UTF-8: save it as UTF-8")?.trim_start_matches('\u{feff}'))?;
             application.directory = std::path::absolute(path)?.parent().map(Path::to_owned).unwrap_or_default();
             application.check()?;
+            application.work = super::work::LearntWork::of(path, &application.tasks);
             Ok(application)
         };
         read().with_context(|| format!("read the application {}", path.display()))
+    }
+
+    /// Stores the work that the tasks have shown in their runs, beside the application's file.
+    ///
+    /// # Errors
+    /// Names the file that cannot be written.
+    #[doc(hidden)]
+    pub fn save_work(&self) -> anyhow::Result<()> {
+        self.work.save()
     }
 
     fn check(&self) -> anyhow::Result<()> {

@@ -5,6 +5,7 @@
 mod application;
 mod choice;
 mod ingress;
+mod work;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -21,7 +22,7 @@ use tokio::time::Instant;
 
 pub use application::Application;
 use application::Task;
-use choice::Place;
+use choice::{Demand, Place};
 
 /// The most bytes of a task's input file, and of its output.
 const DATA_MAX: usize = 256 << 20;
@@ -93,6 +94,7 @@ impl Application {
         let (begun, input) = (Instant::now(), self.input(task, outputs)?);
         let planned = self.tasks.iter().filter(|other| only_plan && task.after.contains(&other.name));
         let size = input.len() + planned.map(|other| other.output_bytes as usize).sum::<usize>();
+        let demand = Demand { work_ms: self.work.ms(task), bytes: size + task.output_bytes as usize };
         let sites = if task.service.is_some() { self.sites.as_slice() } else { &[] };
         let probes = join_all(sites.iter().map(|site| ingress::probe(&site.address))).await;
         let (mut places, mut failures) =
@@ -103,8 +105,8 @@ impl Application {
                 Err(error) => failures.push(format!("{}: {error:#}", site.address)),
             }
         }
-        while let Some(index) = choice::best(&self.device, task, size, &places) {
-            let chosen = places.remove(index);
+        while let Some(index) = choice::best(&self.device, demand, &places) {
+            let (chosen, started) = (places.remove(index), Instant::now());
             let result = match chosen {
                 _ if only_plan => Ok(Bytes::new()),
                 Place::Device => self.run_locally(task, &input).await,
@@ -114,9 +116,13 @@ impl Application {
                 Place::Device => ("local", None),
                 Place::Site(_, probe) => (probe.class.name(), Some(probe.name.clone())),
             };
-            let estimate = chosen.estimate(&self.device, task, size);
+            let estimate = chosen.estimate(&self.device, demand);
             match result {
                 Ok(output) => {
+                    if !only_plan {
+                        let ms = started.elapsed().as_secs_f64() * 1e3;
+                        self.work.note(task, chosen.work_ms(&self.device, size + output.len(), ms));
+                    }
                     return Ok(TaskReport {
                         task: task.name.clone(),
                         place,

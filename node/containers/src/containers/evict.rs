@@ -3,6 +3,7 @@
 //! Invariant: the container is killed, not asked to stop: it must do nothing more.
 //! Invariant: a volume that members of a group share is set aside with the last of them.
 
+use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
@@ -34,6 +35,9 @@ impl<E: Engine> Containers<E> {
     pub(super) async fn evict_found(&self, container: ContainerId) -> Result<Option<PathBuf>, ErrorKind> {
         self.close_update(container).await?;
         self.stop_precopy(container).await?;
+        self.unready_sleeper(container).await?;
+        // A container that the previous process has released looks prepared until this call.
+        self.pending_start(container).await?;
         let (mut kept, found) = (None, self.find(container).await?);
         let is_member =
             found.as_ref().is_some_and(|it| it.spec().is_ok_and(|spec| spec.deploy.options.group.is_some()));
@@ -113,6 +117,20 @@ fn write_files(checkpoint: &Unpacked, directory: &Path) -> Result<(), ErrorKind>
 
 fn directory_for(state: &Path, deploy: &Deploy) -> PathBuf {
     state.join(EVICTED).join(format!("{}.{}.{}", deploy.name, deploy.container.short(), now().0 / 1000))
+}
+
+/// The names of the containers whose files were set aside in a state directory within the last day.
+pub fn recently_evicted(state: &Path) -> BTreeSet<String> {
+    let name = |directory: &str| {
+        let (rest, seconds) = directory.rsplit_once('.')?;
+        let is_recent = (now().0 / 1000).abs_diff(seconds.parse().ok()?) < 24 * 3600;
+        Some(rest.rsplit_once('.').filter(|_| is_recent)?.0.to_owned())
+    };
+    fs::read_dir(state.join(EVICTED))
+        .into_iter()
+        .flatten()
+        .filter_map(|it| name(it.ok()?.file_name().to_str()?))
+        .collect()
 }
 
 fn volume_name(mount_point: &str) -> String {

@@ -8,6 +8,7 @@ use godwit_checkpoint::criu::{Dump, Tree, packed};
 use godwit_checkpoint::inventory::{
     Carried, ConnectionSurvey, Databases, InotifyQueues, Obstacle, Terms, UnixBacklogs, fleeting_losses,
 };
+use godwit_checkpoint::pages::prefetch::MissingPages;
 use godwit_checkpoint::precopy;
 use godwit_oci::external::left_out;
 use godwit_oci::synced::SyncedTmpfs;
@@ -271,9 +272,9 @@ impl<E: Engine> Freeze<'_, E> {
     ) -> Result<Millis, ErrorKind> {
         let (container, started, log, dir) =
             (self.deploy.container, captured.started, self.found.log.clone(), self.dir.clone());
-        let tail = on_thread(move || captured.complete::<E>(container, precopy, &log, &dir)).await?;
+        let finished = on_thread(move || captured.complete::<E>(container, precopy, &log, &dir)).await?;
         let stop_ms = millis(started);
-        self.containers.precopies().extend(tail.map(|tail| (container, Precopy::Finished(tail))));
+        self.containers.precopies().extend(finished.map(|finished| (container, finished)));
         Ok(stop_ms)
     }
 
@@ -369,7 +370,7 @@ impl Captured {
         precopy: Option<precopy::Sender>,
         log: &Path,
         dir: &Path,
-    ) -> Result<Option<precopy::Tail>, ErrorKind> {
+    ) -> Result<Option<Precopy>, ErrorKind> {
         let Self { init, output, started, .. } = self;
         let captured = started.elapsed();
         std::thread::scope(|scope| {
@@ -383,11 +384,11 @@ impl Captured {
             let packing = scope.spawn(|| packed::pack(&dir.join(IMAGES)));
             let finished = precopy.map_or(Ok(None), |sender| finish_precopy(sender, dir))?;
             let compared = started.elapsed();
-            add_prefetch(init, dir, finished.as_ref().map(|(summary, _)| summary));
+            let missing = add_prefetch(init, dir, finished.as_ref().map(|(summary, _)| summary));
             let packed = packing.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
             packed.map_err(ErrorKind::io("pack the images in", &images))?;
             tracing::debug!(?captured, ?compared, packed = ?started.elapsed(), "containers.captured");
-            Ok(finished.map(|(_, tail)| tail))
+            Ok(finished.map(|(_, tail)| Precopy::Finished(tail, missing)))
         })
     }
 }
@@ -409,12 +410,13 @@ fn finish_precopy(sender: precopy::Sender, dir: &Path) -> Result<Option<(precopy
     }
 }
 
-/// Adds the pages that are likely to be touched first to the checkpoint. Without them the handoff is only slower.
-fn add_prefetch(init: Init, dir: &Path, precopied: Option<&precopy::Final>) {
-    let pages = dump::pack_prefetch(init, &dir.join(IMAGES), precopied);
-    if let Err(cause) = pages.and_then(|pages| checkpoint_dir::write_prefetch(dir, &pages)) {
-        tracing::info!(%cause, "cannot prefetch pages: continuing without them");
-    }
+/// Adds the pages that are likely to be touched first to the checkpoint, and returns the others. A failure only slows the handoff.
+fn add_prefetch(init: Init, dir: &Path, precopied: Option<&precopy::Final>) -> MissingPages {
+    let added = dump::missing_pages(init, &dir.join(IMAGES), precopied)
+        .and_then(|mut missing| checkpoint_dir::write_prefetch(dir, &missing.pack_shortest()?).map(|()| missing));
+    added
+        .inspect_err(|cause| tracing::info!(%cause, "cannot prefetch pages: continuing without them"))
+        .unwrap_or_default()
 }
 
 /// CRIU's options for a container, with the mounts that the dump leaves out.

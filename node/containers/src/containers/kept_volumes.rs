@@ -110,6 +110,7 @@ impl<E: Engine> Containers<E> {
     }
 
     pub(super) async fn salvage_found(&self, container: ContainerId) -> Result<(), ErrorKind> {
+        self.unready_sleeper(container).await?;
         // A restore from a backup or a checkpoint has adopted nothing.
         let found = if self.pending_start(container).await?.is_some() { None } else { self.find(container).await? };
         let Some(found) = found else { return self.settle_staged(container, State::Absent).await };

@@ -305,7 +305,10 @@ impl<E: Engine> Containers<E> {
     }
 
     pub(super) async fn usage_of_all(&self) -> Result<Vec<Usage>, ErrorKind> {
-        let busy = self.engine.usage().await?;
+        let mut busy = self.engine.usage().await?;
+        busy.retain(|running| {
+            !(self.sleepers.is_asleep(&running.container) && self.work_dir(running.container).detached().exists())
+        });
         let now = Instant::now();
         let mut cpu_samples = self.cpu_samples.lock();
         cpu_samples.retain(|container, _| busy.iter().any(|running| running.container == *container));

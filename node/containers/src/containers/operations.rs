@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt;
 use futures::future::BoxFuture;
 use godwit_checkpoint::criu::Tree;
 use godwit_oci::fence::Deadline;
@@ -21,7 +22,7 @@ use crate::exec::{ExecSession, ExecSpec};
 use crate::migration::process::{count_objects, socket_kinds};
 use crate::migration::restore::Completion;
 use crate::migration::saved::{Saved, Saver, Unpacked};
-use crate::network::NextHop;
+use crate::network::{NextHop, PacketSink};
 use crate::traits::{
     ExitDetails, GroupStep, ImageOps, LifecycleOps, MemberPaths, MigrationOps, NetworkOps, ProtectionOps, StateOps,
 };
@@ -235,7 +236,11 @@ impl<E: Engine> MigrationOps for Containers<E> {
     }
 
     fn pages(&self, container: ContainerId) -> Answer<'_, UnixStream> {
-        Box::pin(within("serve the memory of", Some(container), QUICK, self.serve_pages(container)))
+        self.pages_unasked(container, 0)
+    }
+
+    fn pages_unasked(&self, container: ContainerId, bytes: u64) -> Answer<'_, UnixStream> {
+        Box::pin(within("serve the memory of", Some(container), QUICK, self.serve_pages(container, bytes)))
     }
 
     fn restore(&self, container: ContainerId, dir: PathBuf, pages: PathBuf) -> Answer<'_, ()> {
@@ -381,6 +386,10 @@ impl<E: Engine> ProtectionOps for Containers<E> {
 }
 
 impl<E: Engine> NetworkOps for Containers<E> {
+    fn send_ahead(&self, address: Address, sink: PacketSink) -> Answer<'_, ()> {
+        Box::pin(self.routes.send_ahead(address, sink).map(Ok))
+    }
+
     fn route(&self, address: Address, next_hop: NextHop) -> Answer<'_, ()> {
         Box::pin(within("route", None, QUICK, async move {
             self.end_stale_claims().await;

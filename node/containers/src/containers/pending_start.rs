@@ -1,7 +1,8 @@
 //! Starts a container in its engine before its checkpoint exists: `godwit-runtime` blocks inside the engine's start call.
 //!
 //! Meanwhile the engine has the container locked and answers no query about it. The last inspect result is therefore saved in the
-//! work directory, as [`AWAITED`], and read from there.
+//! work directory, as [`AWAITED`], and read from there. A sleeper may wait for months, so its start is *detached*: the call returns
+//! at once, and the engine takes the waiting container for a running one.
 //!
 //! Fence renewals and queries run beside a container's tasks, so two rules keep the runtime's socket with one listener:
 //!
@@ -16,6 +17,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use futures::FutureExt;
 use godwit_checkpoint::precopy;
 use godwit_deadline::scaled;
 use godwit_oci::AWAITED;
@@ -26,7 +28,6 @@ use tokio::time::timeout;
 
 use super::Containers;
 use super::needs::NeedsBook;
-use crate::ErrorKind;
 use crate::blocking::{QUICK, on_thread};
 use crate::disk::{self, read_json, write_json};
 use crate::engine::{Container, Engine, Starting};
@@ -37,6 +38,7 @@ use crate::migration::restore::PendingRestore;
 use crate::migration::work_dir::WorkDir;
 use crate::network::lan::Occasion;
 use crate::network::link_local;
+use crate::{ErrorKind, State};
 
 /// An engine whose container's runtime has ended clears its network away: a second, on a busy machine many.
 const ENDING: Duration = Duration::from_secs(30);
@@ -225,9 +227,13 @@ impl<E: Engine> Containers<E> {
     ) -> Result<Arc<PendingStart>, ErrorKind> {
         let (at, log) = (self.target_work_dir(container), self.imported_log(container, found));
         let settings = Settings { criu: self.config.criu.clone(), deadline_scale: godwit_deadline::scale() };
+        let is_detached = self.sleepers.is_asleep(&container);
         let (restore, turn) = on_thread(move || {
             let restore = PendingRestore::open(at.clone())?;
             restore.begin();
+            if is_detached {
+                fs::write(at.detached(), "").map_err(ErrorKind::io("write in", at.root()))?;
+            }
             settings.write(at.root()).map_err(ErrorKind::io("write the runtime's settings in", at.root()))?;
             // It never ran: what it has logged is from a restore that failed.
             log.map_or(Ok(()), |log| transfer::begin_again(&log, at.root()))?;
@@ -250,13 +256,17 @@ impl<E: Engine> Containers<E> {
         found.mark_awaited(&self.work_dir(container))?;
         self.pending_starts.noted.notify_waiters();
         let (starting, waits) = (started.insert(self.engine.enter(found).await?), Arc::clone(pending));
+        let mut preparing = pin!(on_thread(move || waits.restore.expect(&stdio)));
         let answer = tokio::select! {
             biased;
             answer = starting => answer,
-            prepared = on_thread(move || waits.restore.expect(&stdio)) => return Ok(prepared),
+            prepared = &mut preparing => return Ok(prepared),
         };
         *started = None;
         answer??;
+        if self.work_dir(container).detached().exists() {
+            return Ok(preparing.await);
+        }
         Err(ErrorKind::Runtime { reason: "the engine started the container without waiting for its checkpoint".into() })
     }
 
@@ -340,9 +350,11 @@ impl<E: Engine> Containers<E> {
             // beginning. It answers nothing about the container before that call has ended.
             let answer = timeout(scaled(QUICK), self.engine.inspect(&known.id)).await;
             match answer.unwrap_or(Err(ErrorKind::Deadline(scaled(QUICK)))) {
-                Ok(_) | Err(ErrorKind::Absent) => Container::clear_awaited(&work_dir),
+                Ok(_) if self.sleepers.is_asleep(&container) => self.end_detached(container).await?,
+                Ok(_) | Err(ErrorKind::Absent) => {}
                 Err(cause) => return Err(cause),
             }
+            Container::clear_awaited(&work_dir);
             return Ok((turn, None));
         }
         let pending = self.pending_starts.register(container, restore, &turn);
@@ -365,10 +377,24 @@ impl<E: Engine> Containers<E> {
             tracing::warn!(%container, %cause, "cannot cancel the restore: its page guard may remain");
         }
         // Else the note stays, and `pending_start` looks again.
-        if timeout(scaled(ENDING), self.await_engine(container, pending)).await.is_ok() {
+        let ended = self.await_engine(container, pending).then(|()| self.end_detached(container));
+        if let Ok(Ok(())) = timeout(scaled(ENDING), ended).await {
             Container::clear_awaited(&self.work_dir(container));
         }
         self.pending_starts.remove(container);
+    }
+
+    /// Returns once the engine knows that a detached start has ended without a restore.
+    async fn end_detached(&self, container: ContainerId) -> Result<(), ErrorKind> {
+        let work_dir = self.work_dir(container);
+        let Some(known) = Container::read_awaited(&work_dir)?.filter(|_| work_dir.detached().exists()) else {
+            return Ok(());
+        };
+        match self.engine.inspect(&known.id).await {
+            Ok(found) if found.state == State::Running => self.engine.stop(&found.with_short_stop()?).await,
+            Ok(_) | Err(ErrorKind::Absent) => Ok(()),
+            Err(cause) => Err(cause),
+        }
     }
 
     pub(super) async fn await_engine(&self, container: ContainerId, pending: &PendingStart) {

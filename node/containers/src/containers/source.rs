@@ -5,9 +5,9 @@
 //! recorded in the work directory, as a [`FreezeRecord`], which takes precedence over the engine's answer.
 
 use std::os::unix::net::UnixStream;
-use std::sync::Arc;
 use std::time::Instant;
 
+use godwit_checkpoint::pages::prefetch::MissingPages;
 use godwit_checkpoint::precopy;
 use godwit_protocol::container::Mode;
 use godwit_protocol::{Address, ContainerId, Millis};
@@ -26,8 +26,8 @@ use crate::{ErrorKind, NextHop, Resumed, Spec, State};
 pub(super) enum Precopy {
     /// It runs.
     Running(precopy::Sender),
-    /// It is frozen, and the last of what was sent is on its way.
-    Finished(precopy::Tail),
+    /// The container is frozen, and the last pre-copied pages are on their way. The checkpoint lacks these pages.
+    Finished(precopy::Tail, MissingPages),
 }
 
 /// Written before a container is frozen; removed when it is resumed or released.
@@ -211,14 +211,14 @@ impl<E: Engine> Containers<E> {
         Ok(())
     }
 
-    /// A stream on which the memory of a frozen container is served.
-    pub(super) async fn serve_pages(&self, container: ContainerId) -> Result<UnixStream, ErrorKind> {
+    /// A stream on which the memory of a frozen container is served, beginning with up to `unasked` bytes of its dirty pages.
+    pub(super) async fn serve_pages(&self, container: ContainerId, unasked: u64) -> Result<UnixStream, ErrorKind> {
         let record = FreezeRecord::read(&self.work_dir(container))?.ok_or(ErrorKind::NotRunning)?;
-        let sent = match self.precopies().get(&container) {
-            Some(Precopy::Finished(tail)) => tail.sent(),
-            _ => Arc::default(),
+        let (sent, first) = match self.precopies().get(&container) {
+            Some(Precopy::Finished(tail, missing)) => (tail.sent(), missing.first(unasked)),
+            _ => Default::default(),
         };
-        on_thread(move || dump::serve_pages(record.init, sent)).await
+        on_thread(move || dump::serve_pages_after(record.init, sent, first)).await
     }
 
     /// It is frozen no more, and packets reach it again, unless it has arrived asleep.

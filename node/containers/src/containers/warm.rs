@@ -43,7 +43,7 @@ impl<E: Engine> Containers<E> {
         let mounts = self.synced_tmpfs(container, found).await.unwrap_or_default();
         let keep = move || {
             // Only a pre-copy reuses pages, and a container's migration mode rarely changes.
-            let uses_precopy = matches!(precopy, Some(Precopy::Finished(_)));
+            let uses_precopy = matches!(precopy, Some(Precopy::Finished(..)));
             drop(precopy);
             let mut room = warm.allowance();
             if uses_precopy && room > 0 && Init::of(init.pid).is_ok_and(|present| present == init) {

@@ -14,7 +14,8 @@ use std::time::{Duration, Instant};
 
 use godwit_checkpoint::criu::holder::{Holder, Status};
 use godwit_checkpoint::criu::{Criu, Dump, Error, Ready, Tree};
-use godwit_checkpoint::pages::{Connection, Server, prefetch};
+use godwit_checkpoint::pages::prefetch::MissingPages;
+use godwit_checkpoint::pages::{Connection, Server};
 use godwit_checkpoint::precopy;
 use godwit_deadline::scaled;
 use godwit_oci::{IPC, NAMESPACES};
@@ -239,8 +240,17 @@ pub fn kill(work_dir: &WorkDir, init: Init) -> Result<(), ErrorKind> {
 /// # Errors
 /// [`ErrorKind::NotRunning`] if its processes are gone.
 pub fn serve_pages(init: Init, sent: Arc<precopy::Sent>) -> Result<UnixStream, ErrorKind> {
+    serve_pages_after(init, sent, MissingPages::default())
+}
+
+/// As [`serve_pages`]. The stream begins with the `first` pages, without a request.
+pub(crate) fn serve_pages_after(
+    init: Init,
+    sent: Arc<precopy::Sent>,
+    first: MissingPages,
+) -> Result<UnixStream, ErrorKind> {
     let tasks = tasks(init)?.into_iter().map(|(image, pid)| (image, Pid::from_raw(pid)));
-    let server = Server::new(tasks).after(sent);
+    let server = Server::new(tasks).after(sent).beginning_with(first);
     let (ours, theirs) =
         UnixStream::pair().map_err(ErrorKind::io("create a socket for pages of", Path::new("/proc")))?;
     let connection =
@@ -260,8 +270,17 @@ pub fn serve_pages(init: Init, sent: Arc<precopy::Sent>) -> Result<UnixStream, E
 /// # Errors
 /// [`ErrorKind::NotRunning`] if its processes are gone, [`ErrorKind::Along`].
 pub fn pack_prefetch(init: Init, images: &Path, told: Option<&precopy::Final>) -> Result<Vec<u8>, ErrorKind> {
+    Ok(missing_pages(init, images, told)?.pack_shortest()?)
+}
+
+/// The pages that a captured container's images leave out and that were not pre-copied.
+pub(crate) fn missing_pages(
+    init: Init,
+    images: &Path,
+    told: Option<&precopy::Final>,
+) -> Result<MissingPages, ErrorKind> {
     let none = precopy::Valid::new();
-    Ok(prefetch::pack(images, &tasks(init)?, told.map_or(&none, precopy::Final::valid))?)
+    Ok(MissingPages::of(images, &tasks(init)?, told.map_or(&none, precopy::Final::valid))?)
 }
 
 /// As the images name them, and as they are named here.

@@ -19,6 +19,7 @@ use godwit_checkpoint::pages::{self, Connection, MemoryStore, Progress, Service,
 use godwit_deadline::scaled;
 use godwit_oci::SOCKET;
 use godwit_oci::link::{Link, Listener, RuntimeStatus, SiteCommand};
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use parking_lot::{Mutex, MutexGuard};
 
 use super::helpers::start_guard;
@@ -181,7 +182,7 @@ impl PendingRestore {
     }
 
     /// Whether one lives, be it that it waits, restores or gives up, or is still to come.
-    fn has_runtime(&self) -> bool {
+    pub(crate) fn has_runtime(&self) -> bool {
         match File::open(self.lock()) {
             Ok(lock) => matches!(lock.try_lock_shared(), Err(TryLockError::WouldBlock)),
             Err(_) => true,
@@ -195,6 +196,15 @@ impl PendingRestore {
     /// Whether its engine may have been told its output, and it has not run: it is ready for its images, or restored.
     pub fn is_ready_or_held(&self) -> bool {
         matches!(&*self.link(), Some((_, RuntimeStatus::Ready { .. } | RuntimeStatus::Held { .. })))
+    }
+
+    /// Whether the runtime and its holder are alive, and wait for the images. Does not wait for the runtime.
+    pub(crate) fn is_ready(&self) -> bool {
+        let Some(link) = self.link.try_lock() else { return false };
+        let Some((link, RuntimeStatus::Ready { holder })) = &*link else { return false };
+        // A runtime that waits sends nothing, so an event is its end.
+        poll(&mut [PollFd::new(link.ear(), PollFlags::POLLIN)], PollTimeout::ZERO) == Ok(0)
+            && fs::read_link(format!("/proc/{holder}/ns/net")).is_ok()
     }
 
     /// A process in the prepared container; none once it is restored.
@@ -481,6 +491,7 @@ impl PendingRestore {
     /// What is left of an earlier try, whose runtime is gone, is no part of the next one.
     pub fn begin(&self) {
         let _ = fs::remove_file(self.lock());
+        let _ = fs::remove_file(self.work_dir.detached());
         pages::dismiss(&self.work_dir.guard());
     }
 
@@ -527,7 +538,7 @@ impl PendingRestore {
         guard::Config {
             criu,
             control: self.work_dir.guard(),
-            restore: scaled(GUARD_RESTORE),
+            restore: if self.work_dir.detached().exists() { Duration::MAX } else { scaled(GUARD_RESTORE) },
             patience: scaled(GUARD_TIMEOUT),
             lost: self.work_dir.lost(),
         }

@@ -120,6 +120,11 @@ impl WorkDir {
         self.root.join("stopping")
     }
 
+    /// Exists if the engine's start call returns before the restore.
+    pub(crate) fn detached(&self) -> PathBuf {
+        self.root.join(godwit_oci::DETACHED)
+    }
+
     /// Where CRIU hands over what lacks pages; it knows the name by itself.
     #[must_use]
     pub fn lazy_pages(&self) -> PathBuf {

@@ -74,6 +74,8 @@ use netlink::{METRIC_DEVICE, METRIC_PERSISTENT, PROTOCOL, host_route, remove, re
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, socket};
 use outgoing::OutgoingHold;
 use packet_buffer::PacketBuffer;
+#[doc(hidden)]
+pub use packet_buffer::PacketSink;
 use port_forward::PortForwards;
 pub use range::Range;
 use rtnetlink::packet_route::address::AddressScope;
@@ -255,6 +257,13 @@ impl Routes {
         }
     }
 
+    /// Sends copies of a frozen container's held packets ahead to its target.
+    pub(super) async fn send_ahead(&self, address: Address, sink: PacketSink) {
+        if let BufferState::Here(hold) = &*self.buffer.lock().await {
+            hold.send_ahead(address.0, sink);
+        }
+    }
+
     /// Holds what an arriving container sends, until its next hop is [`NextHop::Here`].
     pub(super) async fn hold_outgoing(&self, address: Address) {
         let mut outgoing = self.outgoing.lock().await;
@@ -345,6 +354,9 @@ impl Routes {
         if let BufferState::Here(hold) = &*buffer
             && next_hop != NextHop::Nowhere
         {
+            if next_hop != NextHop::Here {
+                hold.drop_sent(address.0);
+            }
             let (packets, dropped) = hold.release(address.0).await;
             // Meanwhile the buffer passes SYNs on at once.
             warn_if_failed(address, syn_hold::release(&self.handle, self.range, address.0).await);

@@ -42,6 +42,25 @@ pub(crate) enum Keyed {
     BySource,
 }
 
+/// A way for copies of held packets to the next site of their container.
+#[derive(Clone)]
+pub struct PacketSink(Arc<SendPacket>);
+
+type SendPacket = dyn Fn(&[u8]) -> bool + Send + Sync;
+
+impl PacketSink {
+    /// `send` must not block, and returns whether it has taken the packet.
+    pub fn new(send: impl Fn(&[u8]) -> bool + Send + Sync + 'static) -> Self {
+        Self(Arc::new(send))
+    }
+}
+
+impl fmt::Debug for PacketSink {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("PacketSink")
+    }
+}
+
 /// The device, and what came out of it.
 pub(crate) struct PacketBuffer {
     device: Arc<AsyncDevice>,
@@ -89,6 +108,16 @@ impl PacketBuffer {
         (awaited.collect(), Arc::clone(&queues.awaited))
     }
 
+    /// Sends a copy of each packet that is held for this address, now and until its release.
+    pub fn send_ahead(&self, address: Ipv4Addr, sink: PacketSink) {
+        self.queues.lock().waiting.entry(address).and_modify(|queue| queue.send_ahead(sink));
+    }
+
+    /// Drops the packets that were sent ahead, because their container has left.
+    pub fn drop_sent(&self, address: Ipv4Addr) {
+        self.queues.lock().waiting.entry(address).and_modify(|queue| (queue.sent, queue.sink) = Default::default());
+    }
+
     /// Drops the packets that wait for this address, and goes on holding.
     pub fn discard(&self, address: Ipv4Addr) {
         let mut queues = self.queues.lock();
@@ -99,8 +128,8 @@ impl PacketBuffer {
     /// did not fit.
     pub async fn release(&self, address: Ipv4Addr) -> (usize, u64) {
         let queue = self.queues.lock().release(address);
-        let packets = queue.packets.len();
-        for packet in queue.packets {
+        let packets = queue.sent.len() + queue.packets.len();
+        for packet in queue.sent.into_iter().chain(queue.packets) {
             give_back(&self.device, &packet).await;
         }
         (packets, queue.dropped)
@@ -156,6 +185,9 @@ struct Queues {
 #[derive(Debug, Default)]
 struct Queue {
     packets: VecDeque<Vec<u8>>,
+    /// Further packets, which `sink` has taken. They are needed if the container stays.
+    sent: VecDeque<Vec<u8>>,
+    sink: Option<PacketSink>,
     bytes: usize,
     dropped: u64,
     is_awaited: bool,
@@ -191,13 +223,19 @@ impl Queues {
 
 impl Queue {
     fn push(&mut self, packet: &[u8]) {
-        let bytes = packet.len() + OVERHEAD;
+        let (bytes, is_sent) = (packet.len() + OVERHEAD, self.sink.as_ref().is_some_and(|sink| sink.0(packet)));
         if self.bytes + bytes > BYTES_MAX {
             self.dropped += 1;
             return;
         }
         self.bytes += bytes;
-        self.packets.push_back(packet.to_vec());
+        if is_sent { &mut self.sent } else { &mut self.packets }.push_back(packet.to_vec());
+    }
+
+    fn send_ahead(&mut self, sink: PacketSink) {
+        let (sent, rest): (VecDeque<_>, _) = self.packets.drain(..).partition(|packet| sink.0(packet));
+        self.sent.extend(sent);
+        (self.packets, self.sink) = (rest, Some(sink));
     }
 }
 
@@ -252,6 +290,17 @@ mod tests {
         let numbers: Vec<u8> = queue.packets.iter().map(|packet| packet[1]).collect();
         assert_eq!((numbers, queue.dropped), (vec![0, 1, 2, 3, 4], 0));
         assert!(queues.release(HELD).packets.is_empty());
+    }
+
+    #[test]
+    fn each_packet_is_sent_ahead_once_and_kept_for_an_abort() {
+        let (mut queue, (sender, sent)) = (Queue::default(), std::sync::mpsc::channel());
+        let sink = PacketSink::new(move |packet| packet[1] != 1 && sender.send(packet[1]).is_ok());
+        for number in 0..3 {
+            queue.push(&packet(HELD, number, 40));
+            queue.send_ahead(sink.clone());
+        }
+        assert_eq!((Vec::from_iter(sent.try_iter()), queue.sent.len(), queue.packets.len()), (vec![0, 2], 2, 1));
     }
 
     #[test]

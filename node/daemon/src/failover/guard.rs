@@ -9,6 +9,7 @@ use godwit_containers::{Error, ErrorKind, State};
 use godwit_daemon_routing::tenants::Tenants;
 use godwit_deadline::scaled;
 use godwit_oci::fence::Deadline;
+use godwit_protocol::handoff::early::may_have_run;
 use godwit_protocol::handoff::{Action, Task};
 use godwit_protocol::{ContainerId, Millis};
 
@@ -50,10 +51,14 @@ impl FailoverHost {
         {
             self.fenced.extend(&members);
         }
+        // A reclaim has ended the attempt, and the files of this copy may be newer than the source's.
+        let is_reclaimed =
+            task.action == Action::Discard && !core.owns(&container) && may_have_run(&core.journaled, task.offer);
+        let is_taken = |member: &ContainerId| is_reclaimed || state.has_leftover(core.context.me, *member);
         Arc::new(Guard {
             protector: Arc::clone(&self.protector),
             is_protected,
-            taken: members.iter().copied().filter(|member| state.has_leftover(core.context.me, *member)).collect(),
+            taken: members.iter().copied().filter(is_taken).collect(),
             members,
             keeps_copy: state.keeps_own_copy(&core.context.me, &container),
             is_recovering,

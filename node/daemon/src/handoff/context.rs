@@ -171,9 +171,14 @@ impl Context {
 
     /// Opens the offer's post-copy socket to the source, unless it is open already.
     pub(super) fn bridge(&self, offer: OfferId, source: SiteId) -> Result<(), Failure> {
+        self.bridge_with(offer, source, None)
+    }
+
+    /// As [`Self::bridge`]. The source is to send `unasked` bytes of memory behind its `Yield`.
+    pub(super) fn bridge_with(&self, offer: OfferId, source: SiteId, unasked: Option<Bytes>) -> Result<(), Failure> {
         let mut bridges = self.bridges.lock();
         if let Entry::Vacant(vacant) = bridges.entry(offer) {
-            vacant.insert(self.open(offer, source, Which::Late)?.1);
+            vacant.insert(self.open(offer, source, Which::Late, unasked)?.1);
         }
         Ok(())
     }
@@ -184,9 +189,10 @@ impl Context {
         offer: OfferId,
         source: SiteId,
         which: Which,
+        unasked: Option<Bytes>,
     ) -> Result<(PathBuf, streams::Bridge), Failure> {
         let (path, end) = (self.dirs.socket(offer, which), self.end(offer));
-        match streams::Bridge::open(&self.net, offer, source, which, &path, end) {
+        match streams::Bridge::open(&self.net, offer, source, which, unasked, &path, end) {
             Ok(bridge) => Ok((path, bridge)),
             Err(source) => Err(Failure::Io { what: "listen on", path, source }),
         }

@@ -179,7 +179,7 @@ impl<'a> GroupTask<'a> {
         }
         for (member, one) in self.members.iter().zip(&paths) {
             precopies.push(context.begin_precopy(member.transfer, member.container, preparation, &one.dir).await?);
-            files.push(context.open(member.transfer, source, Which::Files)?);
+            files.push(context.open(member.transfer, source, Which::Files, None)?);
         }
         context.runtime.group_step(GroupStep::Prepare, paths).await?;
         drop((admitted, files));
@@ -192,6 +192,8 @@ impl<'a> GroupTask<'a> {
             Some(context.receive_ahead(offer, member.container, precopy.as_ref()?.0.clone(), is_warm))
         }));
         first_error(received.await)?;
+        let share = preparation.unasked.map(|bytes| Bytes(bytes.0 / self.members.len() as u64));
+        self.members.iter().try_for_each(|member| context.bridge_with(member.transfer, source, share))?;
         context.expect_checkpoint(offer, source);
         Ok(Outcome::Prepared)
     }

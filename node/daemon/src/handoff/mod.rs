@@ -29,8 +29,9 @@ pub(super) use arrival::{Arrival, Expected};
 use context::{Context, Failure};
 pub use deployment::ImageTransfers;
 pub use dirs::HandoffDirs;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, try_join_all};
 use godwit_chunks::{Part, Progress};
+use godwit_containers::State;
 use godwit_containers::traits::MigrationOps;
 use godwit_net::Endpoint;
 use godwit_options::error::chain;
@@ -80,6 +81,8 @@ struct Worker {
 enum Job {
     /// Performs a handoff task.
     Do(Box<Order>),
+    /// Repeats a resume and its fill, if the container runs already.
+    Continue(Box<[Order; 2]>),
     /// Runs work that is not part of a handoff, such as an operator's command.
     Other(BoxFuture<'static, ()>),
     /// Publishes the image to a target that lacks it.
@@ -139,6 +142,11 @@ impl Tasks {
         self.queue(order.task.container, Job::Do(Box::new(order)));
     }
 
+    /// Lets packets and pages reach a container that the previous process has resumed. Reports only a successful resume.
+    pub(super) fn continue_resumed(&mut self, resume_and_fill: [Order; 2]) {
+        self.queue(resume_and_fill[0].task.container, Job::Continue(Box::new(resume_and_fill)));
+    }
+
     /// Queues an operator's command for a container. Handoff tasks that are queued later wait for it.
     pub fn start_other(&mut self, container: ContainerId, work: impl Future<Output = ()> + Send + 'static) {
         self.queue(container, Job::Other(Box::pin(work)));
@@ -160,6 +168,11 @@ impl Tasks {
         if self.context.server.offers(&godwit_chunks::PartKey { offer: member.offer, part: Part::Spec }, target) {
             self.serve_image(member.leader, transfer, member.image, target);
         }
+    }
+
+    /// Sends the last dirty pages to a target that waits for them.
+    pub fn yielded(&self, offer: OfferId) {
+        self.context.leaving.yielded(offer);
     }
 
     /// The offers whose target has pulled data since the last call.
@@ -212,6 +225,11 @@ async fn work(context: Arc<Context>, mut queue: mpsc::UnboundedReceiver<(Job, Ar
                 info!(offer = %task.offer.short(), container = %task.container.short(), ?outcome, "end");
                 drop(context.finished.send(Finished { task: order.task, outcome }));
             }
+            Job::Continue(orders) => {
+                if let Err(failure) = context.continue_resumed(&orders).await {
+                    warn!(offer = %orders[0].task.offer.short(), %failure, "the container waits for the commit");
+                }
+            }
             Job::Other(work) => work.await,
             Job::Image { offer, image, target } => {
                 // An export can take minutes. Stop waiting for it when the attempt ends, so that later jobs can run.
@@ -226,6 +244,15 @@ async fn work(context: Arc<Context>, mut queue: mpsc::UnboundedReceiver<(Job, Ar
 }
 
 impl Context {
+    async fn continue_resumed(&self, [resume, fill]: &[Order; 2]) -> Result<(), Failure> {
+        let states = try_join_all(resume.members.iter().map(|(member, _)| self.runtime.state(*member))).await?;
+        if states.contains(&State::Running) && self.perform(resume).await? == Outcome::Resumed {
+            drop(self.finished.send(Finished { task: resume.task.clone(), outcome: Outcome::Resumed }));
+            self.perform(fill).await?;
+        }
+        Ok(())
+    }
+
     async fn perform(&self, order: &Order) -> Result<Outcome, Failure> {
         let (offer, container) = (order.task.offer, order.task.container);
         // CRIU may fault on missing pages, and the socket that `fetch` opened does not survive a daemon restart. Failing to

@@ -8,7 +8,7 @@ use godwit_checkpoint::inventory::Terms;
 use godwit_containers::containers::FilePlan;
 use godwit_protocol::container::{Image, Mode};
 use godwit_protocol::handoff::Task;
-use godwit_protocol::{ContainerId, Hash, ImageId, Millis, SiteId};
+use godwit_protocol::{Bytes, ContainerId, Hash, ImageId, Millis, SiteId};
 
 use super::arrival::Arrival;
 use super::streams::Sending;
@@ -89,6 +89,8 @@ pub(crate) struct Preparation {
     pub terms: Terms,
     /// Whether the source can skip pages that this site's warm copy has.
     pub accepts_warm_pages: bool,
+    /// The dirty memory that the source is to send behind its `Yield`, if the handoff may be early.
+    pub unasked: Option<Bytes>,
     /// The plan that the source must send, if the container moves as files.
     pub files: Option<FilePlan>,
     /// Whether the container has a standby that keeps its files, which only its present architecture can use.

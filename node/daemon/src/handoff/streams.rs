@@ -7,6 +7,9 @@
 //! ```
 //!
 //! A stream begins with its offer and its [kind](Which). The remaining bytes are passed through unchanged.
+//!
+//! The target of an early handoff opens its first [late](Which::Late) stream before the freeze, with [`BEHIND_YIELD`] and a number
+//! of bytes (u64). The source serves it from its `Yield` on, and begins with that many bytes of dirty pages.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -15,12 +18,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use futures::TryFutureExt;
 use godwit_chunks::{Part, PartKey};
 use godwit_containers::traits::MigrationOps;
 use godwit_deadline::scaled;
 use godwit_net::{Endpoint, OnCut, Protocol, Refusal, Refusals, Transfer};
 use godwit_protocol::container::Mode;
-use godwit_protocol::{ContainerId, OfferId, SiteId};
+use godwit_protocol::{Bytes, ContainerId, OfferId, SiteId};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, copy_bidirectional_with_sizes};
 use tokio::net::{UnixListener, UnixStream};
@@ -37,6 +41,9 @@ const BUFFER: usize = 256 * 1024;
 
 /// Timeout for reading a new stream's offer id and kind, which the target sends at once.
 const OPENING: Duration = Duration::from_secs(5);
+
+/// Stands in for the kind of a late stream that waits for the `Yield`.
+const BEHIND_YIELD: u8 = 4;
 
 /// The kind of data that a stream carries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,6 +71,7 @@ impl Which {
             1 => Some((Self::Ahead, Part::Spec)),
             2 => Some((Self::Late, Part::Checkpoint)),
             3 => Some((Self::Files, Part::Spec)),
+            BEHIND_YIELD => Some((Self::Late, Part::Spec)),
             _ => None,
         }
     }
@@ -90,6 +98,8 @@ struct Departure {
     sent: Arc<[AtomicU64; 2]>,
     /// Cancels the open streams to the handoff's target.
     end: CancellationToken,
+    /// Cancelled when the source has yielded.
+    yielded: CancellationToken,
 }
 
 impl Leaving {
@@ -100,8 +110,13 @@ impl Leaving {
 
     /// As [`Self::insert`], for streams that name `id` in place of the offer.
     pub fn insert_as(&self, id: OfferId, offer: OfferId, container: ContainerId, sending: Sending) {
-        let departure = || Departure { offer, container, sending, sent: Arc::default(), end: CancellationToken::new() };
-        self.0.lock().entry(id).or_insert_with(departure);
+        let (sent, end, yielded) = Default::default();
+        self.0.lock().entry(id).or_insert(Departure { offer, container, sending, sent, end, yielded });
+    }
+
+    /// Serves the streams that wait for an offer's `Yield`.
+    pub fn yielded(&self, offer: OfferId) {
+        self.0.lock().values().filter(|departure| departure.offer == offer).for_each(|its| its.yielded.cancel());
     }
 
     /// Revokes the target's access to the container, and ends its open streams.
@@ -153,21 +168,26 @@ async fn serve_one(
 ) -> io::Result<()> {
     let mut offer = [0; 32];
     timeout(scaled(OPENING), stream.read_exact(&mut offer)).await??;
-    let which = timeout(scaled(OPENING), stream.read_u8()).await??;
+    let kind = timeout(scaled(OPENING), stream.read_u8()).await??;
     let offer = OfferId(offer);
-    let Some((which, part)) = Which::of(which) else {
+    let Some((which, part)) = Which::of(kind) else {
         refusals.refuse(site, Refusal::Malformed);
         return Ok(());
     };
     // Get the token before checking access, so that a winner that is replaced in between holds its own attempt's token.
     let departure = leaving.get(offer).filter(|it| parts.offers(&PartKey { offer: it.offer, part }, site));
-    let Some(Departure { offer, container, sending, sent, end }) = departure else {
+    let Some(Departure { offer, container, sending, sent, end, yielded }) = departure else {
         refusals.refuse(site, Refusal::NotOffered);
         return Ok(());
     };
     let memory = match which {
         Which::Ahead if sending.has_patches => runtime.send_patching_precopy(container, sending.mode).await,
         Which::Ahead => runtime.send_precopy(container, sending.mode).await,
+        Which::Late if kind == BEHIND_YIELD => {
+            let bytes = timeout(scaled(OPENING), stream.read_u64()).await??;
+            let Some(()) = end.run_until_cancelled(yielded.cancelled()).await else { return Ok(()) };
+            runtime.pages_unasked(container, bytes).await
+        }
         Which::Late => runtime.pages(container).await,
         Which::Files => runtime.files(container).await,
     };
@@ -196,7 +216,8 @@ pub struct Bridge {
 }
 
 impl Bridge {
-    /// Listens at `path`, and forwards each connection to the source as a stream of kind `which`, until `end` is cancelled.
+    /// Listens at `path`, and forwards each connection to the source as a stream of kind `which`, until `end` is cancelled. With
+    /// `unasked`, the first stream is opened at once, and brings that much memory behind the `Yield`.
     ///
     /// # Errors
     /// Fails if the socket or its directory cannot be created.
@@ -205,6 +226,7 @@ impl Bridge {
         offer: OfferId,
         source: SiteId,
         which: Which,
+        unasked: Option<Bytes>,
         path: &Path,
         end: CancellationToken,
     ) -> io::Result<Self> {
@@ -217,11 +239,20 @@ impl Bridge {
         }
         let listener = UnixListener::bind(path)?;
         let net = net.clone();
+        let open = move |kind: &[u8]| open_stream(net.clone(), source, which, [&offer.0, kind].concat());
         let task = tokio::spawn(async move {
+            let mut first = match unasked {
+                Some(bytes) => open(&[&[BEHIND_YIELD][..], &bytes.0.to_be_bytes()].concat()).await.ok(),
+                None => None,
+            };
             loop {
                 match listener.accept().await {
                     Ok((socket, _)) => {
-                        let crossing = cross(net.clone(), offer, source, which, socket);
+                        let (opened, opening) = (first.take(), open(&[which.byte()]));
+                        let stream = async { if let Some(stream) = opened { Ok(stream) } else { opening.await } };
+                        let crossing = stream
+                            .and_then(|stream| join(socket, stream))
+                            .inspect_err(move |error| debug!(%source, %error, "pages.stream_ended"));
                         drop(tokio::spawn(end.clone().run_until_cancelled_owned(crossing)));
                     }
                     Err(error) => {
@@ -243,17 +274,11 @@ impl Drop for Bridge {
     }
 }
 
-async fn cross(net: Endpoint, offer: OfferId, source: SiteId, which: Which, socket: UnixStream) {
-    let crossed = async {
-        // The page service connects again by itself, and asks first for the pages that threads wait for.
-        let on_cut = if which == Which::Late { OnCut::End } else { OnCut::Resume };
-        let mut stream = net.open_transfer(source, Protocol::Pages, on_cut).await.map_err(io::Error::other)?;
-        stream.write_all(&[&offer.0[..], &[which.byte()]].concat()).await?;
-        join(socket, stream).await
-    };
-    if let Err(error) = crossed.await {
-        debug!(%source, %error, "pages.stream_ended");
-    }
+async fn open_stream(net: Endpoint, source: SiteId, which: Which, head: Vec<u8>) -> io::Result<Transfer> {
+    // The page service connects again by itself, and asks first for the pages that threads wait for.
+    let on_cut = if which == Which::Late { OnCut::End } else { OnCut::Resume };
+    let mut stream = net.open_transfer(source, Protocol::Pages, on_cut).await.map_err(io::Error::other)?;
+    stream.write_all(&head).await.map(|()| stream)
 }
 
 async fn join(mut socket: impl AsyncRead + AsyncWrite + Unpin, mut stream: Transfer) -> io::Result<()> {

@@ -42,7 +42,7 @@ impl Context {
         self.pull(self.part(offer, Part::Spec, source, &dir)).await?;
         let _admitted = self.admit(offer, preparation, incoming, &dir).await?;
         let precopy = self.begin_precopy(offer, container, preparation, &dir).await?;
-        let (files, bridge) = self.open(offer, source, Which::Files)?;
+        let (files, bridge) = self.open(offer, source, Which::Files, None)?;
         let spec = self.runtime.prepare(container, dir, files).await?;
         // Dropping the bridge closes only its listener: an open file stream continues.
         drop(bridge);
@@ -60,6 +60,7 @@ impl Context {
         if let Some((socket, _bridge)) = precopy {
             self.receive_ahead(offer, container, socket, preparation.accepts_warm_pages).await?;
         }
+        self.bridge_with(offer, source, preparation.unasked)?;
         self.expect_checkpoint(offer, source);
         Ok(Outcome::Prepared)
     }
@@ -114,7 +115,7 @@ impl Context {
         dir: &Path,
     ) -> Result<Option<(PathBuf, streams::Bridge)>, Failure> {
         let has_precopy = preparation.mode.uses_precopy() && preparation.files.is_none();
-        let precopy = has_precopy.then(|| self.open(offer, preparation.source, Which::Ahead)).transpose()?;
+        let precopy = has_precopy.then(|| self.open(offer, preparation.source, Which::Ahead, None)).transpose()?;
         if let Some((socket, _)) = &precopy
             && let Err(error) = self
                 .runtime
@@ -198,7 +199,7 @@ impl Context {
         pulled.root == root
     }
 
-    // H6: restores the container without resuming it, while the `Receipt` is being committed.
+    // H6: restores the container without resuming it.
     pub(super) async fn restore(&self, offer: OfferId, container: ContainerId) -> Result<Outcome, Failure> {
         self.runtime.restore(container, self.memory(offer), self.socket(offer)).await?;
         Ok(Outcome::Restored)
@@ -227,7 +228,7 @@ impl Context {
             Err(error) => error,
         };
         match error.cause {
-            // The container resumed here and has exited since. This site owns it, and must not return it to the source.
+            // The container resumed here and has exited since, so it must not return to the source.
             ErrorKind::AlreadyRan { .. } => return Ok(Outcome::Resumed),
             ref cause if cause.is_unclear() => return Err(error),
             _ => {}

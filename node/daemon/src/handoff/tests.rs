@@ -190,7 +190,7 @@ async fn a_target_gets_nothing_more_of_a_container_once_the_handoff_is_over() {
 
     // The target never closes its end of the stream.
     let (from, end) = (source.net.site(), CancellationToken::new());
-    let _bridge = streams::Bridge::open(&target.net, OFFER, from, Which::Files, &socket, end).unwrap();
+    let _bridge = streams::Bridge::open(&target.net, OFFER, from, Which::Files, None, &socket, end).unwrap();
     let mut coming = tokio::net::UnixStream::connect(&socket).await.unwrap();
     files.write_all(b"x").unwrap();
     assert_eq!(soon(coming.read_u8()).await.unwrap(), b'x');

@@ -8,6 +8,7 @@ use godwit_deadline::scaled;
 use godwit_options::clock::now;
 use godwit_protocol::ContainerId;
 use godwit_protocol::effect::Effect;
+use godwit_protocol::handoff::JournalEntry;
 use godwit_protocol::record::quorum_recovery::LastRecovery;
 use tracing::{info, warn};
 
@@ -77,6 +78,9 @@ impl Host {
         let own = state.offers_of(&self.context.me).map(|(offer, _)| *offer).collect();
         let lost = lost_journal::offers(&self.context.config.data_dir, own).map_err(Fatal::LostJournal)?;
         let mut entries = self.core.site.hold_offers(state.open().iter().filter(|open| lost.contains(&open.id)));
+        // The lost entries may have included a resume, so a reclaim must set the copy aside.
+        let taken = lost.iter().filter(|offer| state.taker(offer) == Some(self.context.me));
+        entries.extend(taken.map(|&offer| JournalEntry::Resume { offer }));
         entries.retain(|entry| !self.core.journaled.contains(entry));
         self.apply_effects(entries.into_iter().map(Effect::Journal).collect()).map(drop)
     }

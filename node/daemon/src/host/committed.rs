@@ -3,6 +3,7 @@
 use godwit_api::request::Notice;
 use godwit_ledger::record::{SignedRecord, record_id};
 use godwit_options::clock::now;
+use godwit_protocol::handoff::early::may_have_run;
 use godwit_protocol::record::client::ClientChange;
 use godwit_protocol::record::evidence::Penalty;
 use godwit_protocol::record::membership::Change as Membership;
@@ -15,7 +16,7 @@ use crate::advice;
 use crate::failover::forget_home;
 use crate::jobs::is_job;
 use crate::lifecycle::left_volumes;
-use crate::loop_core::Fate;
+use crate::loop_core::{Fate, Step};
 use crate::problem::LOSS_REMEDY;
 
 impl Host {
@@ -35,6 +36,7 @@ impl Host {
                 self.core.forced.remove(&container);
             }
         }
+        self.core.routes.follow_attempts(self.core.ledger.committed());
         self.measure();
         // Publish the snapshot before acknowledging any record, so that a read after a write sees the block.
         self.publish();
@@ -44,7 +46,14 @@ impl Host {
             drop(self.context.notices.send(Notice::Committed { height, time, event: Box::new(event.clone()) }));
             // Until the site state machine has recovered, blocks are catch-up, and it must not act on their events.
             if self.core.site.is_awake() {
+                let runs_already = match event {
+                    Change::Received { offer, container, .. } if may_have_run(&self.core.journaled, offer) => {
+                        Some(container)
+                    }
+                    _ => None,
+                };
                 self.core.enqueue_site_input(site::Input::Ledger { time, event });
+                self.core.queue.extend(runs_already.map(Step::Recovered));
             }
         }
         self.core.enqueue_failover(godwit_ledger::failover::Input::Tick);

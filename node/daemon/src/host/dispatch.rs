@@ -4,7 +4,7 @@ use godwit_api::acting;
 use godwit_api::request::Notice;
 use godwit_ledger::replica;
 use godwit_options::clock::now;
-use godwit_protocol::handoff::{Action, JournalEntry};
+use godwit_protocol::handoff::{Action, JournalEntry, Outcome};
 use godwit_protocol::site::{self, Observation};
 use godwit_protocol::version::SiteStatus;
 use godwit_protocol::{Bytes, ContainerId, Message, Millis, RecordId, SiteId};
@@ -34,11 +34,15 @@ impl Host {
                 if task.action == Action::Discard {
                     members.iter().for_each(|member| self.core.routes.not_coming(*member));
                 }
-                if outcome == godwit_protocol::handoff::Outcome::Resumed {
+                if outcome == Outcome::Resumed {
                     members.iter().for_each(|member| self.lifecycle.supervisor.arrived(*member, task.offer));
+                    self.route_to_winner(task.offer);
+                }
+                if matches!(outcome, Outcome::Restored | Outcome::Resumed) {
+                    self.core.routes.deliver_ahead(&task.offer);
                 }
                 self.core.enqueue_site_input(site::Input::Outcome { offer: task.offer, action: task.action, outcome });
-                if matches!(task.action, Action::Resume | Action::Thaw) {
+                if matches!(task.action, Action::Resume | Action::Thaw) && self.core.owns(&task.container) {
                     self.drain()?;
                     self.resumed(task.container);
                 }
@@ -186,6 +190,7 @@ impl Host {
         self.core.site.recover_protections(state.protections().collect());
         let effects = self.core.site.recover(now, roles, containers, open, &self.core.journaled);
         self.apply_effects(effects)?;
+        self.continue_resumed();
         crate::drain::resume(&mut self.core);
         self.lifecycle.wake(&self.core);
         Ok(())

@@ -7,13 +7,14 @@ use godwit_options::clock::now;
 use godwit_options::error::chain;
 use godwit_protocol::effect::{Effect, Notice as Told, What};
 use godwit_protocol::handoff::direct::DirectMessage;
-use godwit_protocol::handoff::{Action, JournalEntry};
+use godwit_protocol::handoff::{Action, JournalEntry, Task};
 use godwit_protocol::record::evidence::Evidence;
 use godwit_protocol::{Message, OfferId, Signed};
 use tracing::{debug, warn};
 
 use super::{Host, actors, orders};
 use crate::gossip::publish;
+use crate::handoff::Order;
 use crate::history::describe::say;
 use crate::loop_core::Fatal;
 use crate::replica::Left;
@@ -59,6 +60,7 @@ impl Host {
             match effect {
                 Effect::Journal(entry) => self.write_journal(entry)?,
                 Effect::Append(message) => {
+                    self.announce_resume(&message);
                     let is_offer = matches!(message.untagged(), Message::Offer(_));
                     let message = self.with_stopped_members(message);
                     let id = acting::call(actors::of_effect(&self.context, &message), || self.core.append(message))?;
@@ -69,13 +71,16 @@ impl Host {
                 Effect::Yield { to, body } => {
                     let signed = Signed::sign(&self.core.ledger.state().mesh(), &self.context.key, body)?;
                     self.context.send(to, DirectMessage::Yield(signed.into_signed()));
+                    self.send_behind_yield(body.offer);
                 }
                 Effect::Say { to, word: message } => self.context.send(to, message),
                 Effect::Do(task) => {
-                    let guard = self.failover.guard_of(&self.core, &task);
-                    let order = orders::of(&self.core, &task, guard);
+                    let order = self.order(&task);
                     if let Action::Prepare { .. } = task.action {
                         self.mark_stopped_members(&task);
+                    }
+                    if task.action == Action::Resume {
+                        self.route_to_winner(task.offer);
                     }
                     if let Action::Serve { .. } = task.action {
                         for member in self.core.ledger.state().group_members(&task.container) {
@@ -104,6 +109,11 @@ impl Host {
             }
         }
         Ok(offers)
+    }
+
+    pub(super) fn order(&mut self, task: &Task) -> Order {
+        let guard = self.failover.guard_of(&self.core, task);
+        orders::of(&self.core, task, guard)
     }
 
     fn write_journal(&mut self, entry: JournalEntry) -> Result<(), Fatal> {
@@ -137,12 +147,18 @@ impl Host {
             self.publish();
             drop(self.context.notices.send(Notice::Step { offer: told.offer, step }));
         }
+        let state = self.core.ledger.committed();
+        let is_source = state.offer(&told.offer).is_some_and(|auction| auction.source == self.context.me);
         let alert = match &told.what {
             What::Step(_) => return,
             What::Failed(action, reason) => {
                 warn!(offer = %told.offer.short(), ?action, reason = say(reason), "a step of a handoff failed");
                 return;
             }
+            What::Undecided if is_source && state.is_reclaimable(&told.offer) => (
+                format!("handoff {}: its target has neither taken nor refused the container", told.offer.short()),
+                "bring that site back; `godwit health` shows what to do if it is gone for good",
+            ),
             What::Undecided => (
                 format!("handoff {}: the ledger has not committed an outcome", told.offer.short()),
                 "check that more than two thirds of the validators are up and connected: godwit sites",

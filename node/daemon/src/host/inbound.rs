@@ -199,6 +199,10 @@ impl Host {
                 self.core.enqueue_failover(godwit_ledger::failover::Input::Message(from, message));
             }
             DirectMessage::Early(message) => self.core.enqueue_site_input(site::Input::Early(from, message)),
+            DirectMessage::Resumed(yielded) => match yielded.verify(&mesh) {
+                Ok(yielded) => self.follow_resume(from, yielded),
+                Err(_) => self.context.net.metrics().refuse(Refusal::Forged),
+            },
             DirectMessage::News(news) => self.receive_news(from, *news),
             DirectMessage::Preparing { offer, attempt } => {
                 self.core.enqueue_site_input(site::Input::Preparing { from, offer, attempt })

@@ -12,6 +12,7 @@ mod actors;
 mod alone;
 mod committed;
 mod dispatch;
+mod early;
 mod effects;
 mod inbound;
 mod neighbours;

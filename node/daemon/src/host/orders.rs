@@ -45,7 +45,9 @@ pub(super) fn of(core: &LoopCore, task: &Task, guard: Arc<dyn Guard>) -> Order {
         }
         Action::Fetch { source, root } => Step::Fetch { source, root },
         Action::Restore => Step::Restore { source },
-        Action::Resume => Step::Resume { source, is_returned: elsewhere },
+        Action::Resume => {
+            Step::Resume { source, is_returned: elsewhere && state.taker(&task.offer) != Some(core.context.me) }
+        }
         Action::Fill { source } => Step::Fill { source, places_late: core.site.places_pages_late(&task.container) },
         Action::Discard => Step::Discard { elsewhere },
         Action::Thaw => Step::Thaw,
@@ -70,6 +72,7 @@ fn preparation(core: &LoopCore, task: &Task, source: SiteId, mode: Mode) -> Prep
         needs: core.site.arriving_needs(&task.offer),
         terms: context.terms,
         accepts_warm_pages: Protocol::accepts_warm_pages(&streams_of(core, &source)),
+        unasked: core.site.unasked_bytes(now(), &task.offer),
         files: file_plan(core, task, &context.me),
         keeps_architecture: is_stateful(core, task) && state.protected(&task.container).is_some(),
         members,

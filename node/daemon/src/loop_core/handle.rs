@@ -70,7 +70,7 @@ pub struct Completion<T>(oneshot::Receiver<Result<T, ApiProblem>>);
 
 impl<T: Send + 'static> Completion<T> {
     /// Returns the future that does the work, and its completion.
-    pub(super) fn of(work: impl Future<Output = Result<T, ApiProblem>>) -> (impl Future<Output = ()>, Self) {
+    pub fn of(work: impl Future<Output = Result<T, ApiProblem>>) -> (impl Future<Output = ()>, Self) {
         let (result, received) = oneshot::channel();
         (acting::inherit(async move { drop(result.send(work.await)) }), Self(received))
     }

@@ -78,7 +78,7 @@ pub(super) enum Step {
     Effects(Vec<Effect>),
     /// An operator's command. Once its effects are performed and published, the channel gets the first offer that it appended.
     Operator(site::OperatorCommand, Option<Actor>, oneshot::Sender<Option<PendingRecord>>),
-    /// A recovery has tried to bring a container up, so the last observation of that container is void.
+    /// A recovery has tried to bring a container up, or an early handoff is committed. Its last observation is void.
     Recovered(ContainerId),
     /// The operator's files have changed, so the process must re-execute itself.
     Reexecute,

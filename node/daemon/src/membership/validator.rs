@@ -2,7 +2,6 @@
 
 use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::view::{MeshView, OutdatedView, ParameterView};
-use godwit_ledger::state::Phase;
 use godwit_options::clock::now;
 use godwit_protocol::parameters::{DEFINITIONS, Definition};
 use godwit_protocol::record::abort::ReclaimApproval;
@@ -72,12 +71,12 @@ fn approve(core: &LoopCore, proposal: Proposal) -> Result<Signed<Proposal>, ApiP
 
 fn approve_reclaim(core: &LoopCore, consent: ReclaimApproval) -> Result<Signed<ReclaimApproval>, ApiProblem> {
     let state = core.ledger.committed();
-    let taken = state.offer(&consent.offer).filter(|auction| auction.phase == Phase::Received);
+    let taken = state.offer(&consent.offer).filter(|_| state.is_reclaimable(&consent.offer));
     let epoch = taken.and_then(|auction| state.container(&auction.body.container)).map(|known| known.epoch);
     if epoch != Some(consent.epoch) {
         return Err(ApiProblem::new(
             Kind::Conflict,
-            "nothing to reclaim: the offer is not between its receipt and `Done` at this epoch",
+            "nothing to reclaim: at this epoch the offer waits neither for `Done` nor for a silent target",
         )
         .remedy("`godwit offers` shows the offer's state"));
     }

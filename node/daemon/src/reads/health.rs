@@ -6,6 +6,8 @@ use std::sync::Arc;
 use godwit_api::caller::Caller;
 use godwit_api::error::ApiProblem;
 use godwit_api::view::{DrainReport, HealthView, Problem, ProblemSeverity, ProblemView, ValidatorsView};
+use godwit_config::storage::layout::ENGINE;
+use godwit_containers::containers::recently_evicted;
 use godwit_containers::{Check, State};
 use godwit_ledger::state::Auction;
 use godwit_net::{ALONE_PROBLEM, ALONE_REMEDY};
@@ -116,6 +118,7 @@ impl Snapshot {
         problems.extend(
             state
                 .offers()
+                .filter(|(offer, _)| state.is_reclaimable(offer))
                 .filter_map(|(_, auction)| stranded(auction, &self.me, has_ended(auction), is_away, &self.history)),
         );
         let remedy = "check the container engine's log and the machine's load";
@@ -149,6 +152,10 @@ impl Snapshot {
         problems.extend(closed.into_iter().chain(parts.lan_names.problems()));
         let (reserve, mut guests) = parts.context.disk.health();
         problems.extend(reserve);
+        guests.extend(recently_evicted(&parts.context.config.data_dir.join(ENGINE)).into_iter().map(|name| Problem {
+            problem: format!("a copy of {name} was ended here, and its last files are set aside"),
+            remedy: Some("see `godwit aside list`. This is shown for a day".to_owned()),
+        }));
         let (unfilled, elsewhere) = self.judge_fleets(&parts.states.table());
         problems.extend(unfilled);
         guests.extend(elsewhere);
@@ -361,12 +368,12 @@ fn held(name: &str) -> Problem {
     Problem {
         problem: format!("{name} stays as it is, because this site has lost its journal during the container's offer"),
         remedy: Some(format!(
-            "wait until the offer ends; if it has arrived here: godwit reclaim propose {name} --force"
+            "wait until the offer ends; if it was on its way here and stays frozen, or has arrived: godwit reclaim propose {name} --force"
         )),
     }
 }
 
-/// Reports a handoff of this site that is stuck between `Receipt` and `Done`: the other site is away, or the container exited.
+/// Reports a handoff of this site that is stuck where only a reclaim ends it: the other site is away, or the container exited.
 fn stranded(
     auction: &Auction,
     me: &SiteId,
@@ -374,12 +381,12 @@ fn stranded(
     is_away: impl Fn(&SiteId) -> bool,
     names: &History,
 ) -> Option<Problem> {
-    let target = auction.receiver()?;
+    let target = auction.winner()?;
     let (container, source) = (names.container(&auction.body.container), names.site(&auction.source));
     let (problem, remedy) = if auction.source == *me && is_away(&target) {
-        let target = names.site(&target);
+        let (target, has) = (names.site(&target), if auction.receiver().is_some() { "has" } else { "may have" });
         (
-            format!("{target} has taken {container} over and does not answer"),
+            format!("{target} {has} taken {container} over and does not answer"),
             format!("bring {target} back; if it is gone for good: godwit reclaim propose {container}"),
         )
     } else if target == *me && is_away(&auction.source) {

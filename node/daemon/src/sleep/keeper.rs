@@ -12,7 +12,7 @@ use godwit_options::SleepAfter;
 use godwit_options::clock::now;
 use godwit_protocol::sleep::Phase;
 use godwit_protocol::{ContainerId, SiteId};
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 use tracing::warn;
 
 use super::work::CpuUse;
@@ -65,11 +65,13 @@ impl<K, V> Memory<K, V> {
 }
 
 impl Lifecycle {
-    /// Starts the keeper that wakes sleepers, and the keeper that puts idle containers to sleep.
+    /// Starts the keepers that wake sleepers, keep them ready, and put idle containers to sleep.
     pub fn keep_sleepers(&self, gateway: &Gateway) {
-        let events = futures::stream::unfold((self.clone(), false), |(this, was_connected)| async move {
-            let is_connected = this.await_sleep_event(was_connected).await;
-            Some(((), (this, is_connected)))
+        self.keep_sleepers_ready();
+        let first = (self.clone(), self.context.sleepers().watch(), false);
+        let events = futures::stream::unfold(first, |(this, mut phases, was_connected)| async move {
+            let is_connected = this.await_sleep_event(&mut phases, was_connected).await;
+            Some(((), (this, phases, is_connected)))
         });
         let keeper = self.context.keepers.define("waking", "watch the sleepers' packets").woken_by(events);
         let state = (self.clone(), gateway.clone(), Memory::new(keeper.tasks()));
@@ -86,14 +88,14 @@ impl Lifecycle {
     }
 
     /// Waits for a sleep's next phase or for a sleeper's packet. Returns whether the engine is connected.
-    async fn await_sleep_event(&self, is_connected: bool) -> bool {
+    async fn await_sleep_event(&self, phases: &mut watch::Receiver<()>, is_connected: bool) -> bool {
         let (sleepers, runtime) = (self.context.sleepers(), &self.context.runtime);
         if sleepers.all().is_empty() {
-            sleepers.changed().await;
+            drop(phases.changed().await);
         } else if is_connected {
             tokio::select! {
                 Ok(_) = runtime.awaited_addresses(TICK) => {}
-                () = sleepers.changed() => {}
+                _ = phases.changed() => {}
             }
         } else if runtime.awaited_addresses(Duration::ZERO).await.is_ok() {
             // That first call connects to the engine, and so is never cancelled.

@@ -3,6 +3,7 @@
 //! Invariant: a sleeper wakes only while it is certainly this site's and has no open offer, as a container is started after a boot.
 
 mod keeper;
+mod ready;
 mod shutdown;
 mod work;
 

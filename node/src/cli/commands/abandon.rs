@@ -76,6 +76,14 @@ pub async fn abandon(api: &ApiClient, args: AbandonArgs, out: Out) -> Result<(),
         )));
     }
     out.remark(&format!("{}: {}", if args.restart { "starting anew" } else { "giving up" }, names(&taken)));
+    let offered: Vec<_> = taken.iter().copied().filter(|one| one.offer.is_some()).collect();
+    if !offered.is_empty() {
+        out.remark(&format!(
+            "these stay if the target of their move may run them: {}; repeat the command for any that return to {}",
+            names(&offered),
+            args.site
+        ));
+    }
     out.remark(&format!(
         "warning: if {} is only switched off, it starts its own copies when it boots without an uplink",
         args.site

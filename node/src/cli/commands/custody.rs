@@ -16,6 +16,7 @@ use godwit_project::client::ApiClient;
 use godwit_project::terminal::error::CliError;
 use godwit_project::terminal::output::Out;
 use godwit_project::terminal::output::table::{moment, or_dash, short, table};
+use godwit_protocol::handoff::early::ResumedEarly;
 use godwit_protocol::record::register::{ActedAt, Register};
 use godwit_protocol::{ContainerId, Hash, RecordId, SiteId, Time};
 use serde::Serialize;
@@ -74,6 +75,9 @@ struct Notes {
     /// The times of the changes that sites made while cut off, by their records.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     acted_at_ms: BTreeMap<RecordId, Time>,
+    /// The times at which containers resumed ahead of these receipts, by their targets' clocks.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    resumed_at_ms: BTreeMap<RecordId, Time>,
     #[serde(skip)]
     attributions: Attributions,
     /// Who has caused each record.
@@ -96,6 +100,7 @@ impl Notes {
     fn follow(&mut self, block: &Block, applied: &Applied) {
         for (record, id) in block.records.iter().zip(&applied.records) {
             self.acted_at_ms.extend(record.body.message.attributes().get::<ActedAt>().map(|at| (*id, at.0)));
+            self.resumed_at_ms.extend(record.body.message.attributes().get::<ResumedEarly>().map(|at| (*id, at.0)));
             if let Some((caused, actor)) = self.attributions.follow(record, *id) {
                 let site =
                     applied.state.member(&actor.site).map_or_else(|| actor.site.short(), |its| its.name.to_string());
@@ -114,6 +119,7 @@ impl Notes {
         let boundaries = periods.flat_map(|period| std::iter::once(&period.from).chain(&period.to));
         let cited: Vec<RecordId> = boundaries.flat_map(|boundary| &boundary.records).map(|one| one.record).collect();
         self.acted_at_ms.retain(|record, _| cited.contains(record));
+        self.resumed_at_ms.retain(|record, _| cited.contains(record));
         self.actors.retain(|record, _| cited.contains(record));
         self.doubts.retain(|doubt| containers.iter().any(|custody| custody.container == doubt.container));
     }
@@ -171,7 +177,9 @@ pub async fn custody(
 fn report_text(report: &CustodyReport) -> String {
     let record = |one: &CitedRecord| {
         let acted = report.notes.acted_at_ms.get(&one.record);
-        let acted = acted.map(|at| format!(" (done at {} while cut off)", moment(*at))).unwrap_or_default();
+        let acted = acted.map(|at| format!(" (done at {} while cut off)", moment(*at)));
+        let resumed = report.notes.resumed_at_ms.get(&one.record).map(|at| format!(" (resumed at {})", moment(*at)));
+        let acted = acted.or(resumed).unwrap_or_default();
         let by = report.notes.actors.get(&one.record).map(|actor| format!(" by {actor}")).unwrap_or_default();
         format!("{} {}{by}{acted}", one.kind, short(&one.record))
     };

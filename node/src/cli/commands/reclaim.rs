@@ -116,11 +116,10 @@ async fn review(
     out: Out,
 ) -> Result<(String, String), CliError> {
     let offer: OfferView = api.get(&["v1", "offers", &proposal.offer.to_string()], &[]).await?;
-    let (OfferState::Received, Some(winner), Some(name)) = (offer.state, offer.winner, &offer.winner_name) else {
-        return Err(bad(
-            &offer.container_name,
-            "its handoff is not between the target's receipt and completion".to_owned(),
-        ));
+    let (OfferState::Ready | OfferState::Received, Some(winner), Some(name)) =
+        (offer.state, offer.winner, &offer.winner_name)
+    else {
+        return Err(bad(&offer.container_name, "its handoff has reached no target, or has ended".to_owned()));
     };
     let what = format!(
         "take {} back from {name} to {}, as it was when it left; whatever it did at {name} is lost",

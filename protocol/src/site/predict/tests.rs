@@ -51,6 +51,7 @@ fn nearby(footprint: Footprint) -> Basis {
         image: Bytes(0),
         link: None,
         places_late: false,
+        is_early: false,
         source_us: 0,
         quorum_us: 0,
     }
@@ -123,6 +124,8 @@ fn distance_and_writes_add_to_the_downtime() {
     let far = Basis { source_us: 100_000, quorum_us: 100_000, ..near.clone() };
     let added = predicted(&pace, Mode::Hybrid, &far) - predicted(&pace, Mode::Hybrid, &near);
     assert!((150..200).contains(&added), "{added}");
+    let early = Basis { is_early: true, ..far };
+    assert_eq!(predicted(&pace, Mode::Hybrid, &early) - predicted(&pace, Mode::Hybrid, &near), 50);
     let writing = |rate| Basis { facts: DowntimeFacts { dirty_rate: Some(Bytes(rate)), ..near.facts.clone() }, ..near };
     let [idle, busy] = [0, 100 << 20].map(|rate| predicted(&pace, Mode::PreCopy, &writing(rate)));
     assert!(busy > idle + 150, "{idle} and {busy}");

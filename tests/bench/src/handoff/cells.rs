@@ -136,6 +136,8 @@ pub fn all() -> Vec<Cell> {
         ("far", Conditions { link: Link::Far, ..BASE }, RUNS, false),
         ("round-trip-10", Conditions { link: Link::Apart(10), ..BASE }, RUNS, false),
         ("round-trip-40", Conditions { link: Link::Apart(40), ..BASE }, RUNS, true),
+        ("writing-10-distant", Conditions { dirty_mb_s: 10, link: Link::Apart(40), ..BASE }, RUNS, false),
+        ("four-at-once-distant", Conditions { mb: 64, at_once: 4, link: Link::Apart(40), ..BASE }, RUNS, false),
         ("lossy-tcp", Conditions { link: Link::LossyTcp, ..LOSSY }, LOSSY_RUNS, false),
         ("lossy-sparse", Conditions { dirty_mb_s: 4, is_sparse: true, ..LOSSY }, LOSSY_RUNS, true),
         ("lossy", LOSSY, LOSSY_RUNS, true),

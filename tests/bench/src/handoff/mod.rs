@@ -23,7 +23,7 @@ use godwit_tests::{Lab, Mesh, Node};
 use crate::journal::{Journal, Line};
 pub use cells::Link;
 use cells::{Cell, Subject};
-pub use godwit::{released, remove};
+pub use godwit::{CALM, released, remove};
 
 /// A handoff may fail and the next be fine; what fails this often in one run is left to a later one.
 const FAILURES_MAX: usize = 3;

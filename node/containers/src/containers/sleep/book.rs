@@ -11,13 +11,14 @@ use std::fs::{self, DirBuilder};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use godwit_protocol::machine::ProcessNeeds;
 use godwit_protocol::sleep::Phase;
 use godwit_protocol::{Address, Bytes, ContainerId};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
 
 use super::SleepCheckpoint;
 use crate::ErrorKind;
@@ -66,7 +67,7 @@ impl Sleep {
     }
 
     /// The members whose processes are in the checkpoint.
-    pub(super) fn running(&self) -> Vec<ContainerId> {
+    pub fn running(&self) -> Vec<ContainerId> {
         self.members.iter().filter(|member| member.memory.is_some()).map(|member| member.container).collect()
     }
 }
@@ -78,7 +79,7 @@ pub struct Sleepers {
     /// The directory of the same name that a reboot empties.
     run: PathBuf,
     by_member: Arc<Mutex<BTreeMap<ContainerId, Arc<Sleep>>>>,
-    changed: Arc<tokio::sync::Notify>,
+    changed: watch::Sender<()>,
 }
 
 impl Sleepers {
@@ -87,7 +88,7 @@ impl Sleepers {
             disk: config.state.join(SLEEP),
             run: config.run.join(SLEEP),
             by_member: Arc::default(),
-            changed: Arc::default(),
+            changed: watch::Sender::default(),
         };
         for (leader, file) in this.files("json") {
             match read_json::<Sleep>(&file) {
@@ -120,9 +121,14 @@ impl Sleepers {
             .collect()
     }
 
-    /// Returns once a sleep has entered a phase since the last call.
-    pub async fn changed(&self) {
-        self.changed.notified().await;
+    /// Changes whenever a sleep enters a phase.
+    pub fn watch(&self) -> watch::Receiver<()> {
+        self.changed.subscribe()
+    }
+
+    /// When a sleep's checkpoint was written. A move keeps that time.
+    pub fn asleep_since(&self, sleep: &Sleep) -> Option<SystemTime> {
+        self.checkpoint(*sleep.running().first()?).written()
     }
 
     pub fn phase(&self, member: &ContainerId) -> Option<Phase> {
@@ -185,7 +191,7 @@ impl Sleepers {
     pub(super) fn publish(&self, sleep: &Sleep) {
         let shared = Arc::new(sleep.clone());
         self.by_member.lock().extend(sleep.members.iter().map(|member| (member.container, Arc::clone(&shared))));
-        self.changed.notify_one();
+        self.changed.send_replace(());
     }
 
     pub(super) fn enter(&self, sleep: &Sleep) -> Result<(), ErrorKind> {

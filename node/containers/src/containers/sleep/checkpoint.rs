@@ -104,12 +104,20 @@ impl SleepCheckpoint {
     /// None for a member that had exited.
     pub fn processes(&self) -> Result<Option<Processes>, ErrorKind> {
         let path = self.0.join(PROCESSES);
-        let written = || SleepStart::of_file(path.metadata().ok()?.modified().ok()?);
+        let written = || SleepStart::of_file(self.written()?);
         let dated = |its: Processes| Some(Processes { since: its.since.or_else(written), ..its });
         match read_at_most(&path, JSON_MAX).and_then(|json| Ok(serde_json::from_slice(&json)?)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             read => read.map(dated).map_err(ErrorKind::io("read", &path)),
         }
+    }
+
+    pub(super) fn written(&self) -> Option<std::time::SystemTime> {
+        self.0.join(PROCESSES).metadata().ok()?.modified().ok()
+    }
+
+    pub(super) fn expect_processes(&self) -> Result<Processes, ErrorKind> {
+        self.processes()?.ok_or_else(|| ErrorKind::Incomplete(self.0.clone()))
     }
 
     pub fn dump(&self) -> PathBuf {

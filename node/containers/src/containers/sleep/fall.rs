@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::sync::Once;
 use std::time::Duration;
 
+use godwit_checkpoint::pages;
 use godwit_protocol::capacity::Platform;
 use godwit_protocol::container::Kind;
 use godwit_protocol::sleep::Phase;
@@ -219,14 +220,17 @@ impl<E: Engine> Containers<E> {
         Ok(())
     }
 
-    async fn end_member(&self, container: ContainerId) -> Result<(), ErrorKind> {
+    pub(super) async fn end_member(&self, container: ContainerId) -> Result<(), ErrorKind> {
         // An engine may forget that a container has run when a later start is cancelled.
         self.set_stopped_flag(container, KILLED)?;
         while let Some(pending) = self.pending_start(container).await? {
             self.cancel_start(container, &pending).await;
         }
         let work_dir = self.work_dir(container);
-        let Some(record) = FreezeRecord::read(&work_dir)? else { return Ok(()) };
+        let Some(record) = FreezeRecord::read(&work_dir)? else {
+            // The guard outlives a start that has ended while the site was down.
+            return Ok(tokio::task::spawn_blocking(move || pages::dismiss(&work_dir.guard())).await?);
+        };
         on_thread(move || dump::kill(&work_dir, record.init)).await?;
         let noticed = async {
             while self.find(container).await?.is_some_and(|found| found.state == State::Running) {

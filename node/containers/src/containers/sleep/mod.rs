@@ -1,6 +1,6 @@
 //! Puts containers and groups to sleep as checkpoints on this site's disk, and wakes them, by the phases of `godwit_protocol::sleep`.
 //!
-//! A sleeper has exited for its engine. For the rest of the site it runs, as a frozen container does, so that no restart policy,
+//! A sleeper has exited for its engine, unless it is `ready`. For the rest of the site it runs, as a frozen container does, so that no restart policy,
 //! boot or failover treats it as ended.
 //!
 //! Invariant: nothing starts a sleeper or writes its files through this runtime, unless it has voided the checkpoint.
@@ -9,12 +9,14 @@ mod book;
 mod checkpoint;
 mod fall;
 mod network;
+mod ready;
 mod wake;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use futures::future::join_all;
 use godwit_checkpoint::inventory::Obstacle;
 use godwit_protocol::capacity::Platform;
 use godwit_protocol::sleep::{Continuation, Phase};
@@ -29,7 +31,10 @@ use crate::{Answer, ErrorKind, State};
 
 /// The danger to a sleeper at a site with Docker.
 pub const PRUNE_WARNING: &str =
-    "Docker lists a sleeper as exited, so its `system prune` and `container prune` delete it";
+    "Docker may list a sleeper as exited, so its `system prune` and `container prune` delete it";
+
+/// The sleepers that a starting site takes over side by side. It waits for the engine to cancel the start of each ready one.
+const CONTINUED_AT_ONCE: usize = 8;
 
 /// Sleep and waking. Calls for one group must not overlap.
 pub trait SleepOps: Send + Sync {
@@ -39,6 +44,15 @@ pub trait SleepOps: Send + Sync {
     /// Wakes a container with its group, and returns once they have all their pages. If they cannot be resumed they are started
     /// from their files, and [`Sleepers::losses`] says why. A no-op if they are awake.
     fn wake(&self, container: ContainerId, platform: Platform) -> Answer<'_, ()>;
+
+    /// Has the engine start a sleeper and its group up to their restore, so that they wake sooner. A no-op if they are awake.
+    fn make_ready(&self, container: ContainerId, platform: Platform) -> Answer<'_, ()>;
+
+    /// Undoes [`Self::make_ready`].
+    fn make_unready(&self, container: ContainerId) -> Answer<'_, ()>;
+
+    /// The leaders of the sleepers that were made ready, each with whether it still is.
+    fn ready_sleepers(&self) -> Answer<'_, BTreeMap<ContainerId, bool>>;
 
     /// The addresses for which packets are held, as soon as there is a further one, or after `most`.
     fn awaited_addresses(&self, most: Duration) -> Answer<'_, BTreeSet<Address>>;
@@ -63,6 +77,18 @@ impl<E: Engine> SleepOps for Containers<E> {
         Box::pin(within("wake", Some(container), TRANSFER, self.wake_group(container, platform)))
     }
 
+    fn make_ready(&self, container: ContainerId, platform: Platform) -> Answer<'_, ()> {
+        Box::pin(within("prepare", Some(container), TRANSFER, self.ready_sleeper(container, platform)))
+    }
+
+    fn make_unready(&self, container: ContainerId) -> Answer<'_, ()> {
+        Box::pin(within("cancel the start of", Some(container), TRANSFER, self.unready_sleeper(container)))
+    }
+
+    fn ready_sleepers(&self) -> Answer<'_, BTreeMap<ContainerId, bool>> {
+        Box::pin(std::future::ready(Ok(self.started_sleepers())))
+    }
+
     fn awaited_addresses(&self, most: Duration) -> Answer<'_, BTreeSet<Address>> {
         Box::pin(async move { Ok(self.routes.awaited(most).await) })
     }
@@ -85,12 +111,15 @@ impl<E: Engine> Containers<E> {
     /// Takes over the sleepers. A site also continues with each where its previous process has ended.
     pub(crate) async fn with_sleepers(self, sleepers: &Sleepers) -> Self {
         let this = Self { sleepers: sleepers.clone(), ..self };
-        for sleep in sleepers.all().iter().filter(|_| this.gate.is_some()) {
-            if let Err(error) = within("find", Some(sleep.leader()), QUICK, this.continue_sleep(sleep)).await {
-                tracing::warn!(%error, "cannot take a sleeper over from the previous process: `godwit wake` tries again");
-            }
-        }
         if this.gate.is_some() {
+            for batch in sleepers.all().chunks(CONTINUED_AT_ONCE) {
+                let continued =
+                    batch.iter().map(|its| within("find", Some(its.leader()), QUICK, this.continue_sleep(its)));
+                for error in join_all(continued).await.into_iter().filter_map(Result::err) {
+                    tracing::warn!(%error, "cannot take a sleeper over from the previous process: `godwit wake` tries again");
+                }
+            }
+            this.end_orphaned_starts().await;
             sleepers.sweep(|container| this.is_in_move_of_files(container)).await;
         }
         this

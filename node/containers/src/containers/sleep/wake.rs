@@ -19,7 +19,6 @@ use crate::containers::Containers;
 use crate::containers::checkpoint_dir::{self, IMAGES};
 use crate::containers::group::all;
 use crate::containers::images::lacking_room;
-use crate::containers::needs::NeedsBook;
 use crate::containers::pending_start::PendingStart;
 use crate::engine::Engine;
 use crate::migration::restore::Completion;
@@ -33,6 +32,9 @@ const ATTEMPTS: u32 = 3;
 /// The interval at which the file of pages is asked whether it has met a damaged one.
 const DAMAGE_POLL: Duration = Duration::from_millis(200);
 
+/// The interval at which a released member's runtime is looked for.
+const HANDOVER_POLL: Duration = Duration::from_millis(2);
+
 /// A member whose checkpoint is open, and whose pages are served.
 struct Waking {
     deploy: Deploy,
@@ -43,7 +45,7 @@ struct Waking {
 }
 
 /// The reason why a sleeper does not resume.
-enum Failure {
+pub(super) enum Failure {
     /// The engine or the site cannot run it now, so it sleeps on.
     Passing(ErrorKind),
     /// Its checkpoint is of no use here.
@@ -52,7 +54,7 @@ enum Failure {
 
 impl Failure {
     /// Judges a failure to read or restore the checkpoint.
-    fn of(cause: ErrorKind) -> Self {
+    pub(super) fn of(cause: ErrorKind) -> Self {
         if may_pass(&cause) { Self::Passing(cause) } else { Self::Lasting(cause) }
     }
 }
@@ -107,15 +109,11 @@ impl<E: Engine> Containers<E> {
     /// Continues from any step of an earlier call.
     async fn resume_sleeper(&self, sleep: &Sleep, platform: &Platform) -> Result<(), Failure> {
         let began = Instant::now();
-        self.end_processes(sleep).await?;
+        let starts = if sleep.phase == Phase::Asleep { Some(self.enter_members(sleep, platform).await?) } else { None };
         let sleep = self.sleepers.of(&sleep.leader()).ok_or(ErrorKind::Absent)?;
         let members =
             all(sleep.running().into_iter().map(|member| self.open_checkpoint(member))).await.map_err(Failure::of)?;
-        if sleep.phase == Phase::Asleep {
-            for Waking { deploy, processes, .. } in &members {
-                processes.admit(NeedsBook(&self.config), deploy.container, platform).await.map_err(Failure::of)?;
-            }
-            let starts = self.enter_members(&sleep, &members).await?;
+        if let Some(starts) = starts {
             let entered = began.elapsed();
             reach(&self.config.run, "entered");
             self.restore_sleeper(&sleep, &members, &starts).await.map_err(Failure::of)?;
@@ -137,7 +135,7 @@ impl<E: Engine> Containers<E> {
     async fn open_checkpoint(&self, container: ContainerId) -> Result<Waking, ErrorKind> {
         let (deploy, checkpoint) = (self.expect(container).await?.spec()?.deploy, self.sleepers.checkpoint(container));
         let (deploy, processes, pages) = on_thread(move || {
-            let processes = checkpoint.processes()?.ok_or_else(|| ErrorKind::Incomplete(checkpoint.0.clone()))?;
+            let processes = checkpoint.expect_processes()?;
             checkpoint.pages(&deploy).map(|pages| (deploy, processes, pages))
         })
         .await?;
@@ -146,20 +144,6 @@ impl<E: Engine> Containers<E> {
         let _ = std::fs::remove_file(&socket);
         let _server = PageServer::listen(&socket, Server::of_file(pages.clone()))?;
         Ok(Waking { deploy, processes, pages, socket, _server })
-    }
-
-    /// Has the engine start the members, up to the point where our OCI runtime waits for their checkpoints.
-    async fn enter_members(&self, sleep: &Sleep, members: &[Waking]) -> Result<Vec<Arc<PendingStart>>, Failure> {
-        for member in &sleep.members {
-            self.forget_move(member.container)?;
-            if self.expect(member.container).await.map_err(Failure::of)?.state == State::Running {
-                let reason = "it was started through its engine while it slept".into();
-                return Err(Failure::Lasting(ErrorKind::StateLost { reason }));
-            }
-        }
-        self.route_members(sleep).await?;
-        self.free_reserved_ports(sleep);
-        Ok(all(members.iter().map(|one| self.begin_start(one.deploy.container, &one.processes.stdio))).await?)
     }
 
     /// Exists from the check of a sleeper's files until its restore has ended.
@@ -242,6 +226,10 @@ impl<E: Engine> Containers<E> {
     /// Waits until a running member has all its pages.
     async fn read_pages(&self, member: &Waking) -> Result<(), ErrorKind> {
         let container = member.deploy.container;
+        // The runtime has yet to hand the processes to the engine, and no start call waits for that.
+        while self.pending_starts.get(container).is_some_and(|start| start.restore.has_runtime()) {
+            tokio::time::sleep(HANDOVER_POLL).await;
+        }
         let found = self.expect(container).await?;
         self.engine.adopt(&found.id).await;
         self.mark_running(&found.spec()?).await?;
