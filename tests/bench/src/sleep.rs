@@ -11,6 +11,7 @@ use godwit_tests::mesh::Load;
 use godwit_tests::sleep::Kept;
 use godwit_tests::vehicle::Vehicle;
 use godwit_tests::view::Count;
+use godwit_tests::wait::LONG;
 use godwit_tests::workload::IMAGE;
 
 use crate::report::Session;
@@ -87,6 +88,10 @@ fn wake_elsewhere(mesh: &Mesh, runs: u8) -> Result<()> {
     car.sees("s1", "own", "s1")?;
     let mut kept = car.open(|| Kept::connect(address))?;
     for (from, to) in back_and_forth(runs) {
+        mesh.until("its site reports the last waking", LONG, |_| {
+            ensure!(mesh.node(from.into()).line("own")?["asleep"] == false, "it is listed as asleep");
+            Ok(())
+        })?;
         car.lose_coverage()?;
         mesh.sleeps_at(mesh.node(from.into()), "own")?;
         thread::sleep(REST);

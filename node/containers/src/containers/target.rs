@@ -177,12 +177,12 @@ impl<E: Engine> Containers<E> {
         if found.state != State::Prepared {
             return Ok(());
         }
-        // Before the source learns that the container is ours: packets that it forwards would otherwise loop until their TTL ends.
-        self.hold_packets(spec.deploy.address).await?;
+        // Both ways hold packets before the source forwards them: they would otherwise loop until their TTL ends.
         if self.moves_as_files(&spec.deploy) {
+            self.hold_packets(spec.deploy.address).await?;
             return self.complete_files(&found, &dir).await;
         }
-        let pending = Arc::downgrade(&self.restore_and_hold(&found, container, dir, pages).await?);
+        let pending = Arc::downgrade(&self.restore_and_hold(&found, &spec, dir, pages).await?);
         tokio::spawn(async move {
             tokio::time::sleep(FETCH_AHEAD_AFTER).await;
             pending.upgrade().inspect(|pending| pending.restore.fetch_ahead());
@@ -190,18 +190,24 @@ impl<E: Engine> Containers<E> {
         Ok(())
     }
 
-    /// Restores the container up to its first instruction. A failed restore cancels the start.
+    /// Restores the container up to its first instruction and holds its packets, unless that is done. A failure cancels the start.
     async fn restore_and_hold(
         &self,
         found: &Container,
-        container: ContainerId,
+        spec: &Spec,
         dir: PathBuf,
         pages: PathBuf,
     ) -> Result<Arc<PendingStart>, ErrorKind> {
+        let container = spec.deploy.container;
+        if let Some(pending) = self.pending_starts.get(container).filter(|pending| pending.restore.is_restored()) {
+            return Ok(pending);
+        }
         let job = self.restore_job(found, container, dir).await?;
         let pending = Arc::clone(&job.pending);
         let files = self.incoming().remove(&container);
-        if let Err(cause) = on_thread(move || job.run(files, &pages)).await {
+        let restored = on_thread(move || job.run(files, &pages));
+        let (restored, held) = tokio::join!(restored, self.hold_packets(spec.deploy.address));
+        if let Err(cause) = restored.and(held) {
             self.cancel_start(container, &pending).await;
             return Err(root_cause(&self.work_dir(container), cause));
         }
@@ -260,8 +266,7 @@ impl<E: Engine> Containers<E> {
         pages: PathBuf,
     ) -> Result<Resumed, ErrorKind> {
         let started = Instant::now();
-        self.hold_packets(spec.deploy.address).await?;
-        let pending = self.restore_and_hold(found, container, dir, pages).await?;
+        let pending = self.restore_and_hold(found, spec, dir, pages).await?;
         let copy_ms = millis(started);
         self.release_processes(container, found, &pending).await?;
 

@@ -267,8 +267,14 @@ impl PendingRestore {
     }
 
     /// Has the pages that the held container lacks fetched in the background. Each would otherwise stop it for a round trip.
+    /// Does nothing during the release, whose steps would wait for the pages' placement.
     pub(crate) fn fetch_ahead(&self) {
-        self.service().iter().for_each(Service::tasks_are_held);
+        self.service().iter().filter(|_| !self.link.is_locked()).for_each(Service::tasks_are_held);
+    }
+
+    /// Whether this process has done all steps before the release, and still serves the pages.
+    pub(crate) fn is_restored(&self) -> bool {
+        self.has_connections.load(Ordering::Relaxed) && self.service().as_ref().is_some_and(|service| !service.ended())
     }
 
     /// Gives the held container the kernel state that CRIU loses, unless that is done.
