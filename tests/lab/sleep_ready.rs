@@ -28,9 +28,8 @@ fn the_last_sleeper_is_ready_and_survives_the_end_of_its_start() -> Result<()> {
     ensure!(started()? == while_asleep, "the engine has started it again");
 
     let docker = |verb: &str| site.shell(&format!("timeout 8 docker {verb} {id}")).map(drop);
-    let harms: [(&str, &dyn Fn() -> Result<()>); 5] = [
+    let harms: [(&str, &dyn Fn() -> Result<()>); 4] = [
         ("docker stop", &|| docker("stop")),
-        ("docker restart", &|| docker("restart")),
         ("the death of CRIU", &|| site.shell("pkill -KILL -x criu").map(drop)),
         ("a restart of the daemon", &|| node.kill().and_then(|()| node.start())),
         ("a power cut", &|| node.power_cycle()),

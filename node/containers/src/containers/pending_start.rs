@@ -232,6 +232,8 @@ impl<E: Engine> Containers<E> {
             let restore = PendingRestore::open(at.clone())?;
             restore.begin();
             if is_detached {
+                // The mark of an earlier waking would keep this one from being released.
+                let _ = fs::remove_file(at.ran());
                 fs::write(at.detached(), "").map_err(ErrorKind::io("write in", at.root()))?;
             }
             settings.write(at.root()).map_err(ErrorKind::io("write the runtime's settings in", at.root()))?;

@@ -137,8 +137,8 @@ impl WorkDir {
             tracing::warn!(%cause, "cannot remove a handoff's marker file");
         }
         for mounted in fs::read_dir(self.root.join(godwit_oci::MOUNTS)).into_iter().flatten().flatten() {
-            // Most are not mounted any more.
-            let _ = umount2(&mounted.path(), MntFlags::MNT_DETACH);
+            // Each runtime that was killed has left one mount here.
+            while umount2(&mounted.path(), MntFlags::MNT_DETACH).is_ok() {}
             if let Err(error) = fs::remove_dir(mounted.path()) {
                 tracing::warn!(folder = %mounted.path().display(), %error, "cannot remove a handoff's work directory");
                 return;
@@ -156,6 +156,21 @@ impl WorkDir {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Needs root.
+    #[test]
+    fn stacked_mounts_do_not_keep_a_directory_from_being_cleared() {
+        let run = tempfile::tempdir().unwrap();
+        let work_dir = WorkDir::of(run.path(), ContainerId([1; 16]));
+        let point = work_dir.root().join(godwit_oci::MOUNTS).join("%2fdev");
+        fs::create_dir_all(&point).unwrap();
+        for _ in 0..2 {
+            nix::mount::mount(Some("tmpfs"), &point, Some("tmpfs"), nix::mount::MsFlags::empty(), None::<&str>)
+                .unwrap();
+        }
+        work_dir.clear();
+        assert!(!work_dir.root().exists());
+    }
 
     #[test]
     fn the_usual_directory_has_room_for_all_names_of_sockets_and_a_deep_one_is_found_out() {
