@@ -408,8 +408,8 @@ mod tests {
         let _listens = UnixListener::bind(&path).expect("binds");
         let mut site = Site { path, link: None };
         for _ in 0..2 {
-            let timeouts = (Duration::from_secs(60), Duration::from_millis(50));
-            let command = site.ask(&RuntimeStatus::Ready { holder: 1 }, Some(timeouts));
+            let (away, all) = (Duration::from_secs(60), Duration::from_millis(50));
+            let command = site.ask(&RuntimeStatus::Ready { holder: 1 }, Some(away), Some(all));
             assert!(matches!(command, Err(Broken::Silent(..))), "{command:?}");
         }
     }
@@ -425,8 +425,8 @@ mod tests {
             runtime.say(&SiteCommand::Cancel).expect("heard");
             runtime
         });
-        let timeouts = (Duration::from_millis(50), Duration::from_secs(60));
-        let command = Site { path, link: None }.ask(&RuntimeStatus::Ready { holder: 1 }, Some(timeouts));
+        let (away, all) = (Duration::from_millis(50), Duration::from_secs(60));
+        let command = Site { path, link: None }.ask(&RuntimeStatus::Ready { holder: 1 }, Some(away), Some(all));
         assert_eq!(command.expect("it is there"), SiteCommand::Cancel);
         drop(site.join().expect("it ends"));
     }

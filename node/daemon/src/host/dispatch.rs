@@ -10,7 +10,7 @@ use godwit_protocol::version::SiteStatus;
 use godwit_protocol::{Bytes, ContainerId, Message, Millis, RecordId, SiteId};
 use tracing::warn;
 
-use super::{Event, Host};
+use super::{Event, Host, early};
 use crate::handoff::Finished;
 use crate::loop_core::{Fatal, Fate, Step};
 use crate::warm;
@@ -36,7 +36,7 @@ impl Host {
                 }
                 if outcome == Outcome::Resumed {
                     members.iter().for_each(|member| self.lifecycle.supervisor.arrived(*member, task.offer));
-                    self.route_to_winner(task.offer);
+                    early::route_to_winner(&mut self.core, &self.access.gateway, task.offer);
                 }
                 if matches!(outcome, Outcome::Restored | Outcome::Resumed) {
                     self.core.routes.deliver_ahead(&task.offer);
@@ -190,7 +190,7 @@ impl Host {
         self.core.site.recover_protections(state.protections().collect());
         let effects = self.core.site.recover(now, roles, containers, open, &self.core.journaled);
         self.apply_effects(effects)?;
-        self.continue_resumed();
+        early::continue_resumed(&mut self.core, &mut self.failover);
         crate::drain::resume(&mut self.core);
         self.lifecycle.wake(&self.core);
         Ok(())

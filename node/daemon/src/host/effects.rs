@@ -7,14 +7,13 @@ use godwit_options::clock::now;
 use godwit_options::error::chain;
 use godwit_protocol::effect::{Effect, Notice as Told, What};
 use godwit_protocol::handoff::direct::DirectMessage;
-use godwit_protocol::handoff::{Action, JournalEntry, Task};
+use godwit_protocol::handoff::{Action, JournalEntry};
 use godwit_protocol::record::evidence::Evidence;
 use godwit_protocol::{Message, OfferId, Signed};
 use tracing::{debug, warn};
 
-use super::{Host, actors, orders};
+use super::{Host, actors, early, orders};
 use crate::gossip::publish;
-use crate::handoff::Order;
 use crate::history::describe::say;
 use crate::loop_core::Fatal;
 use crate::replica::Left;
@@ -60,7 +59,7 @@ impl Host {
             match effect {
                 Effect::Journal(entry) => self.write_journal(entry)?,
                 Effect::Append(message) => {
-                    self.announce_resume(&message);
+                    early::announce_resume(&self.core, &self.access.gateway, &message);
                     let is_offer = matches!(message.untagged(), Message::Offer(_));
                     let message = self.with_stopped_members(message);
                     let id = acting::call(actors::of_effect(&self.context, &message), || self.core.append(message))?;
@@ -71,16 +70,17 @@ impl Host {
                 Effect::Yield { to, body } => {
                     let signed = Signed::sign(&self.core.ledger.state().mesh(), &self.context.key, body)?;
                     self.context.send(to, DirectMessage::Yield(signed.into_signed()));
-                    self.send_behind_yield(body.offer);
+                    early::send_behind_yield(&self.core, body.offer);
                 }
                 Effect::Say { to, word: message } => self.context.send(to, message),
                 Effect::Do(task) => {
-                    let order = self.order(&task);
+                    let guard = self.failover.guard_of(&self.core, &task);
+                    let order = orders::of(&self.core, &task, guard);
                     if let Action::Prepare { .. } = task.action {
                         self.mark_stopped_members(&task);
                     }
                     if task.action == Action::Resume {
-                        self.route_to_winner(task.offer);
+                        early::route_to_winner(&mut self.core, &self.access.gateway, task.offer);
                     }
                     if let Action::Serve { .. } = task.action {
                         for member in self.core.ledger.state().group_members(&task.container) {
@@ -109,11 +109,6 @@ impl Host {
             }
         }
         Ok(offers)
-    }
-
-    pub(super) fn order(&mut self, task: &Task) -> Order {
-        let guard = self.failover.guard_of(&self.core, task);
-        orders::of(&self.core, task, guard)
     }
 
     fn write_journal(&mut self, entry: JournalEntry) -> Result<(), Fatal> {

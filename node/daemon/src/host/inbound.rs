@@ -15,7 +15,7 @@ use godwit_protocol::version::Announcement;
 use godwit_protocol::{ContainerId, Message, SiteId, Verified, site};
 use tracing::{debug, warn};
 
-use super::Host;
+use super::{Host, early};
 use crate::loop_core::Step;
 
 /// Whether a peer's release answers the probes of direct routes. The same release began to announce its machine.
@@ -200,7 +200,7 @@ impl Host {
             }
             DirectMessage::Early(message) => self.core.enqueue_site_input(site::Input::Early(from, message)),
             DirectMessage::Resumed(yielded) => match yielded.verify(&mesh) {
-                Ok(yielded) => self.follow_resume(from, yielded),
+                Ok(yielded) => early::follow_resume(&mut self.core, &self.access.gateway, from, yielded),
                 Err(_) => self.context.net.metrics().refuse(Refusal::Forged),
             },
             DirectMessage::News(news) => self.receive_news(from, *news),
