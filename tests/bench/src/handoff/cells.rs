@@ -221,8 +221,12 @@ mod tests {
     fn around_the_base_one_thing_changes_at_a_time() {
         for cell in all() {
             let Subject::Godwit(it) = cell.subject else { continue };
-            // The lossy link has a base of its own.
-            let base = if matches!(it.link, Link::Lossy | Link::LossyTcp) { LOSSY } else { BASE };
+            // The lossy link and the distant one each have a base of their own.
+            let base = match it.link {
+                Link::Lossy | Link::LossyTcp => LOSSY,
+                link @ Link::Apart(40) => Conditions { link, ..BASE },
+                _ => BASE,
+            };
             let same = [
                 it.mb == base.mb || it.at_once > 1 || it.engine == Engine::Runc,
                 it.engine == base.engine,
