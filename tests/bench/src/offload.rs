@@ -29,9 +29,11 @@ const WAYS: [(&str, bool, &[usize]); 3] =
     [("all on the device", true, &[]), ("all in the cloud", false, &[3]), ("offloading", true, &[2, 3])];
 
 /// The service: a CGI program that hashes as many MB as its query says.
-const SERVER: &str = r#"mkdir -p /www/cgi-bin; cd /www; printf '%s\n' '#!/usr/bin/sh' 'head -c $CONTENT_LENGTH >/dev/null' \
-'sum=$(head -c ${QUERY_STRING}000000 /dev/zero | md5sum); printf "Content-Type: text/plain\r\n\r\n$sum"' >cgi-bin/work
-chmod +x cgi-bin/work; exec httpd -f -p 8000"#;
+const SERVER: &str = concat!(
+    r"mkdir -p /www/cgi-bin; cd /www; printf '%s\n' '#!/usr/bin/sh' 'head -c $CONTENT_LENGTH >/dev/null' ",
+    r#"'sum=$(head -c ${QUERY_STRING}000000 /dev/zero | md5sum); printf "Content-Type: text/plain\r\n\r\n$sum"' "#,
+    ">cgi-bin/work; chmod +x cgi-bin/work; exec httpd -f -p 8000",
+);
 
 /// Options of `tests/bench.sh offload`.
 #[derive(Debug, Args)]
