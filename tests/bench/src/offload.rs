@@ -31,8 +31,8 @@ const WAYS: [(&str, bool, &[usize]); 3] =
 /// The service: a CGI program that hashes as many MB as its query says.
 const SERVER: &str = concat!(
     r"mkdir -p /www/cgi-bin; cd /www; printf '%s\n' '#!/usr/bin/sh' 'head -c $CONTENT_LENGTH >/dev/null' ",
-    r#"'sum=$(head -c ${QUERY_STRING}000000 /dev/zero | md5sum); printf "Content-Type: text/plain\r\n\r\n$sum"' "#,
-    ">cgi-bin/work; chmod +x cgi-bin/work; exec httpd -f -p 8000",
+    r#"'s=$(head -c ${QUERY_STRING}000000 /dev/zero | md5sum); printf "Content-Type: text/plain\r\n\r\n$s"' "#,
+    ">cgi-bin/w; chmod +x cgi-bin/w; exec httpd -f -p 8000",
 );
 
 /// Options of `tests/bench.sh offload`.
@@ -96,7 +96,7 @@ fn serve(site: &Site, class: &str) -> Result<Mesh> {
     let profile =
         json!({ "name": "work", "cpu_m": 1000, "memory_bytes": 64 << 20, "deadline_ms": 60_000, "service": service });
     mesh.node(1).post("/v1/profiles", &profile.to_string())?;
-    let request = "curl -fsS --noproxy '*' -H 'godwit-service: work' -d x 'http://127.0.0.1:4181/cgi-bin/work?0'";
+    let request = "curl -fsS --noproxy '*' -H 'godwit-service: work' -d x 'http://127.0.0.1:4181/cgi-bin/w?0'";
     mesh.until("the service answers", LONG, |_| site.shell(request))?;
     Ok(mesh)
 }
@@ -109,7 +109,7 @@ fn application(lab: &Lab, is_local: bool, sites: &[usize]) -> String {
     let mut after = String::new();
     for (name, _, mb) in TASKS {
         text += &format!("[[task]]\nname = '{name}'\ninput = '{name}'\nafter = [{after}]\n");
-        text += &format!("service = 'work'\npath = '/cgi-bin/work?{mb}'\n");
+        text += &format!("service = 'work'\npath = '/cgi-bin/w?{mb}'\n");
         if is_local {
             let script = format!("cat >/dev/null; head -c {mb}000000 /dev/zero | md5sum");
             text += &format!("command = ['busybox', 'sh', '-c', '{script}']\n");
