@@ -7,7 +7,7 @@ use clap::Args;
 use godwit_tests::genesis::Settings;
 use godwit_tests::store::import_busybox;
 use godwit_tests::wait::LONG;
-use godwit_tests::{Lab, Mesh, Node, Site};
+use godwit_tests::{Lab, Mesh, Node, Site, artifacts};
 use serde_json::{Value, json};
 
 use crate::report::{Figures, Session};
@@ -49,6 +49,9 @@ pub fn run(args: &OffloadArgs) -> Result<()> {
     let lab = Lab::up(2, &["--delay", "2500us"])?;
     lab.adjust(3, &["--delay", "37500us"])?;
     let (device, _meshes) = (lab.site(1), [serve(&lab.site(2), "edge")?, serve(&lab.site(3), "cloud")?]);
+    let client = std::fs::read(artifacts::godwit()?.with_file_name("godwit-client")).context("read godwit-client")?;
+    device.put(&client, "/usr/bin/godwit-client")?;
+    device.shell("chmod +x /usr/bin/godwit-client")?;
     for (name, kb, _) in TASKS {
         device.shell(&format!("head -c {kb}000 /dev/urandom >/tmp/{name}"))?;
     }
