@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use godwit_tests::genesis::{Change, Settings};
 use godwit_tests::wait::{LONG, until};
-use godwit_tests::{Mesh, Node, artifacts, damage};
+use godwit_tests::{Mesh, Node, artifacts, damage, keepers};
 
 pub fn mesh(dir: &Path) -> Result<Mesh> {
     let nodes = (1..=4).map(|n| Node::here(&format!("n{n}"), &dir.join(n.to_string()))).collect::<Result<_>>()?;
@@ -81,6 +81,8 @@ fn a_validator_without_its_log_or_with_a_damaged_ledger_is_rebuilt_from_the_othe
 #[test]
 fn a_site_does_not_act_on_the_genesis_when_the_founder_is_rebuilt_too() -> Result<()> {
     const ASLEEP: &str = "may have missed what the others decided";
+    // These delete what the ledger's state does not name.
+    const DELETING: [&str; 4] = ["backup-retention", "identity-provider", "images", "job-updates"];
     let (dir, settings) = (artifacts::scratch("rebuild-two")?, Settings::usual());
     let mut mesh = Mesh::up(Node::here("n1", &dir.join("1"))?, &settings)?;
     for n in 2..=4 {
@@ -104,11 +106,18 @@ fn a_site_does_not_act_on_the_genesis_when_the_founder_is_rebuilt_too() -> Resul
         lost[1].complains(ASLEEP).context("the site acts on the genesis")?;
         std::thread::sleep(Duration::from_millis(100));
     }
+    let runs = |keeper: &str| keepers::metric(&lost[1], "runs_total", keeper);
+    for keeper in DELETING {
+        ensure!(runs(keeper)? == 0, "`{keeper}` has run on the genesis");
+    }
 
     whole.iter().try_for_each(Node::start)?;
     mesh.until("both have caught up and act again", LONG, |mesh| {
         mesh.agree(&mesh.nodes)?;
         ensure!(lost.iter().all(|node| node.complains(ASLEEP).is_err()), "one still waits");
-        Ok(())
+        DELETING.iter().try_for_each(|keeper| {
+            ensure!(runs(keeper)? > 0, "`{keeper}` still waits");
+            Ok(())
+        })
     })
 }

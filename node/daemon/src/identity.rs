@@ -64,7 +64,8 @@ pub fn keep_address_book(context: &SiteContext) {
     // Without the file, addresses are learnt again by gossip.
     let saved: AddressBook = json::read(&path).ok().flatten().unwrap_or_default();
     net.recall(&saved);
-    let keeper = context.keepers.define("address-book", "save the peers' addresses").delayed(SAVE);
+    let keeper =
+        context.keepers.define("address-book", "save the peers' addresses").also_during_rebuild().delayed(SAVE);
     keeper.spawn((net, path, saved), |(net, path, saved)| {
         Box::pin(async move {
             let book = net.address_book().or_relays_of(saved, &net.reach());

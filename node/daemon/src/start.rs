@@ -123,6 +123,8 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
     let base_file = BaseFile::new(&config.run_dir, &founding.mesh());
     let mesh_clock = MeshClock::start(&net, shared_state.subscribe(), base_file);
     let (metrics, stopping) = (Metrics::default(), CancellationToken::new());
+    let is_rebuilding = !ledger.replica().has_its_past();
+    let keepers = Keepers::new(metrics.keepers.clone(), stopping.clone(), &config.data_dir, is_rebuilding);
     let claims = Claims::new(runtime.clone());
     let disk_parts = |context: Weak<SiteContext>| DiskParts {
         me,
@@ -132,6 +134,7 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
         ledger: shared_state.subscribe(),
         notices: notices.clone(),
         metrics: metrics.clone(),
+        keepers: keepers.clone(),
         reserve,
         retention: Arc::clone(&ledger.retention),
         is_own: Box::new(move |home| context.upgrade().map(|context| context.has_operator_of(home))),
@@ -142,7 +145,7 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
         waiting_revisions: crate::waiting_revisions::WaitingRevisions::open(&config.data_dir),
         connections: watch::Sender::default(),
         lans: watch::Sender::default(),
-        keepers: Keepers::new(metrics.keepers.clone(), stopping.clone(), &config.data_dir),
+        keepers: keepers.clone(),
         drain: crate::drain_book::DrainBook::open(&config),
         disk: DiskKeeper::open(&config, disk_parts(context.clone())),
         retention: Arc::clone(&ledger.retention),
@@ -253,8 +256,7 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
     });
     commands.lend_fleet_specs();
     commands.reads.backups.get_or_init(|| Arc::downgrade(&commands.backups));
-    let provider = commands.adopt_provider().await;
-    Arc::clone(&commands).follow_provider(provider);
+    Arc::clone(&commands).follow_provider().await;
     Arc::clone(&commands).keep_log_committed();
     tokio::spawn(context.stopping.clone().run_until_cancelled_owned(Arc::clone(&commands).serve(executions)));
     if node.is_none() {
@@ -300,7 +302,7 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
         shared_state,
         verified,
     };
-    host.context.disk.watch(&host.context.keepers);
+    host.context.disk.watch();
     host.recover()?;
     let loads = load::watch(measured, runtime, requested);
     let (net, failover, verified) = (heard, failover_events, records);

@@ -99,6 +99,8 @@ struct Known {
     chosen: Option<String>,
     /// The site is known to have no backup store.
     lacks_store: bool,
+    /// The chosen store is a directory on the ledger's disk, so moving blocks there frees nothing.
+    is_store_on_own_disk: bool,
     /// This site has read its blocks below this height back from the chosen store.
     stored_below: u64,
     /// The blocks below this height should leave the disk.
@@ -219,10 +221,12 @@ impl Retention {
     }
 
     /// For how long this site at `height` waits for blocks that no connected site has, before it takes a snapshot. None is for ever.
-    pub fn patience(&self, height: Height) -> Option<Duration> {
+    /// A site that `rebuilds_unasked` starts no container meanwhile, and has no operator to end the wait.
+    pub fn patience(&self, height: Height, rebuilds_unasked: bool) -> Option<Duration> {
         let known = self.known.lock();
         let lacks_them = |site: &SiteId| known.bases.get(site).is_some_and(|base| *base > height.next());
-        self.retain.map(|_| if known.book.others.iter().all(lacks_them) { WAIT } else { WAIT_FOR_ABSENT })
+        let wait = if known.book.others.iter().all(lacks_them) { WAIT } else { WAIT_FOR_ABSENT };
+        (self.retain.is_some() || rebuilds_unasked).then_some(wait)
     }
 
     /// Runs `adopt`, which replaces all blocks with the snapshot of a height. An archive first names what it skips, and sets its

@@ -82,6 +82,13 @@ impl Retention {
             let remedy = "give the ledger more room, or add a store with `godwit backup store add`: old blocks go there \
                           at `ledger_limit_mb` (docs/catching-up.md)";
             notes.push(problem(what, remedy));
+        } else if let Some(store) = known.chosen.as_ref().filter(|_| known.is_store_on_own_disk)
+            && room.is_some_and(|room| room.is_filling())
+        {
+            notes.push(problem(
+                format!("the ledger fills its disk, and the store `{store}`, which takes its old blocks, is on that disk too"),
+                "move the store's files to another disk, and mount that at the store's directory",
+            ));
         }
         notes
     }

@@ -33,6 +33,11 @@ impl Retention {
         self.known.lock().lacks_store = true;
     }
 
+    /// Notes whether the chosen store is a directory on the ledger's disk.
+    pub fn note_store_on_own_disk(&self, is_on_it: bool) {
+        self.known.lock().is_store_on_own_disk = is_on_it;
+    }
+
     /// Whether blocks wait for a store.
     pub fn wants_store(&self) -> bool {
         let known = self.known.lock();

@@ -160,6 +160,17 @@ fn an_archive_without_a_store_warns_and_then_names_what_it_gives_up() {
     assert!(notes(&retention).contains(&named) && notes(&retention).contains("went to a backup store"));
 }
 
+#[test]
+fn a_store_on_the_ledgers_own_disk_does_not_end_the_warning() {
+    let archive = Site::with_blocks(LONG);
+    let limit_mb = (archive.start("").size() >> 20) + 1;
+    let retention = archive.start(&format!("ledger_limit_mb = {limit_mb}"));
+    retention.choose_store(&["card"]).unwrap();
+    assert_eq!(notes(&retention), "");
+    retention.note_store_on_own_disk(true);
+    assert!(notes(&retention).contains("`card`, which takes its old blocks, is on that disk too"));
+}
+
 fn hear_archive(retention: &Retention, height: Option<u64>) {
     retention.hear([(site(1), Heard::Archive(height.map(Height)))].into_iter(), true);
 }
@@ -209,12 +220,13 @@ fn a_short_disk_costs_a_member_only_what_an_archive_has_unless_its_ledger_fills_
 fn an_archive_waits_long_unless_each_other_one_has_said_that_it_lacks_the_blocks() {
     let archive = Site::with_blocks(1);
     let retention = archive.start("retain = 'auto'");
-    assert_eq!(retention.patience(Height(1)), Some(WAIT));
+    assert_eq!(retention.patience(Height(1), false), Some(WAIT));
     hear_archive(&retention, Some(9000));
-    assert_eq!(retention.patience(Height(1)), Some(WAIT_FOR_ABSENT));
+    assert_eq!(retention.patience(Height(1), false), Some(WAIT_FOR_ABSENT));
     retention.hear_base(site(1), Height(500));
-    assert_eq!([498, 499].map(|own| retention.patience(Height(own))), [Some(WAIT), Some(WAIT_FOR_ABSENT)]);
-    assert_eq!(archive.start("").patience(Height(1)), None);
+    assert_eq!([498, 499].map(|own| retention.patience(Height(own), false)), [Some(WAIT), Some(WAIT_FOR_ABSENT)]);
+    assert_eq!(archive.start("").patience(Height(1), false), None);
+    assert_eq!(archive.start("").patience(Height(1), true), Some(WAIT_FOR_ABSENT), "its containers are down");
 }
 
 #[test]

@@ -29,10 +29,10 @@ impl Backups {
     /// Starts two keepers, so that a silent store does not hold pruning up.
     pub(super) fn keep_blocks(self: Arc<Self>) {
         let (keepers, pruned) = (&self.context.keepers, tokio::sync::watch::Sender::new(()));
-        let keeper = keepers.define("ledger-store", "put old blocks into the backup store");
+        let keeper = keepers.define("ledger-store", "put old blocks into the backup store").also_during_rebuild();
         let keeper = keeper.woken_by(changes(&pruned.subscribe())).retrying(Retry::up_to(LOOK_AGAIN));
         keeper.spawn((Arc::clone(&self), None), |(this, tried)| Box::pin(this.store_blocks(tried)));
-        let keeper = keepers.define("ledger-pruning", "delete old blocks").paced(PACE);
+        let keeper = keepers.define("ledger-pruning", "delete old blocks").also_during_rebuild().paced(PACE);
         let keeper = keeper.woken_by(changes(&self.context.ledger)).woken_by(changes(&self.changed.subscribe()));
         keeper.spawn((Arc::clone(&self), pruned), |(this, pruned)| {
             Box::pin(async move {
@@ -48,17 +48,19 @@ impl Backups {
         let (retention, mut stores) = (Arc::clone(&self.context.retention), self.stores());
         let data = self.context.config.data_dir.clone();
         blocking(move || {
-            if retention.has_duty() && stores.len() > 1 {
-                // A store on the ledger's own disk is the last choice.
-                let device = |path: &Path| path.metadata().ok().map(|it| it.dev());
-                stores.sort_by_cached_key(
-                    |it| matches!(Location::of(it), Ok(Location::Directory(path)) if device(path) == device(&data)),
-                );
-            }
+            let device = |path: &Path| path.metadata().ok().map(|it| it.dev());
+            let is_on_own_disk = |store: &BackupStore| {
+                retention.has_duty()
+                    && matches!(Location::of(store), Ok(Location::Directory(path)) if device(path) == device(&data))
+            };
+            // A store on the ledger's own disk is the last choice.
+            stores.sort_by_cached_key(is_on_own_disk);
             let names: Vec<_> = stores.iter().map(|store| store.name.as_str()).collect();
             let chosen = retention.choose_store(&names).map_err(|error| ApiProblem::failed(&error))?;
             retention.prune().map_err(|error| ApiProblem::failed(&error))?;
-            Ok(stores.iter().find(|store| chosen == Some(store.name.as_str())).cloned())
+            let chosen = stores.iter().find(|store| chosen == Some(store.name.as_str()));
+            retention.note_store_on_own_disk(chosen.is_some_and(is_on_own_disk));
+            Ok(chosen.cloned())
         })
         .await
     }

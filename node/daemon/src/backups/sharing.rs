@@ -136,12 +136,16 @@ impl Backups {
                     it.body.commands && Some(it.author) == self.context.own_operator() && !state.is_void(it)
                 })
         };
-        *site == self.context.me || commands(site) && commands(&self.context.me)
+        *site == self.context.me
+            || !self.context.keepers.is_rebuilding() && commands(site) && commands(&self.context.me)
     }
 
     pub fn check_shares_with(&self, site: &SiteId) -> Result<(), ApiProblem> {
         if self.shares_with(site) {
             return Ok(());
+        }
+        if self.context.keepers.is_rebuilding() {
+            return Err(crate::problem::unaware());
         }
         let [its, own] = [site, &self.context.me].map(|site| self.context.name_of(site));
         Err(ApiProblem::new(

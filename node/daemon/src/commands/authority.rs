@@ -10,7 +10,7 @@ use tracing::{debug, info, warn};
 
 use crate::admission::Principal;
 use crate::context::SiteContext;
-use crate::problem::unknown;
+use crate::problem::{unaware, unknown};
 use crate::remote::wire::Command;
 
 /// Authorises and logs another site's command. Returns false if its container is not at this site.
@@ -20,6 +20,9 @@ pub(super) fn admit(
     command: &Command,
     operation: &Operation,
 ) -> Result<bool, ApiProblem> {
+    if context.keepers.is_rebuilding() {
+        return Err(unaware());
+    }
     let (from, me) = (context.name_of(&sender), context.me);
     let state = context.ledger.borrow().clone();
     let known = command.container.map(|id| state.container(&id).filter(|known| known.owner == me));

@@ -50,7 +50,7 @@ impl Commands {
     }
 
     /// Puts the present choice in force, and returns it.
-    pub async fn adopt_provider(&self) -> Option<ProviderChoice> {
+    async fn adopt_provider(&self) -> Option<ProviderChoice> {
         let _turn = self.adopting.lock().await;
         let choice = self.chosen_provider(&self.context.ledger.borrow()).cloned();
         let id = Hash::of(&encode(&(self.context.own_operator(), &choice)).unwrap_or_default());
@@ -66,8 +66,9 @@ impl Commands {
         choice
     }
 
-    /// Adopts each choice after the `adopted` one.
-    pub fn follow_provider(self: Arc<Self>, adopted: Option<ProviderChoice>) {
+    /// Adopts the present choice, and each later one. The site has no provider while it rebuilds its ledger.
+    pub async fn follow_provider(self: Arc<Self>) {
+        let adopted = if self.context.keepers.is_rebuilding() { None } else { self.adopt_provider().await };
         let keeper = self.context.keepers.define("identity-provider", "adopt the operator's identity provider");
         keeper.woken_by(changes(&self.context.ledger)).spawn((self, adopted), |(this, adopted)| {
             Box::pin(async move {

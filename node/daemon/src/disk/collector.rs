@@ -171,6 +171,10 @@ impl DiskKeeper {
         if cause().is_none() {
             return has_freed || !is_cache_in_the_way();
         }
+        if self.parts.keepers.is_rebuilding() {
+            // A state of the past lacks revisions and fleets that need their images.
+            return has_freed;
+        }
         let Ok(survey) = self.survey().await.inspect_err(|problem| debug!(%problem, "cannot collect images")) else {
             return has_freed;
         };

@@ -67,6 +67,7 @@ pub struct DiskParts {
     pub ledger: watch::Receiver<State>,
     pub notices: broadcast::Sender<Notice>,
     pub metrics: Metrics,
+    pub keepers: Keepers,
     pub reserve: Reserve,
     pub retention: Arc<godwit_retention::Retention>,
     /// Whether a home is of this site's operator; none while the site starts or stops.
@@ -160,7 +161,8 @@ impl DiskKeeper {
     }
 
     /// Starts the keepers that measure and enforce.
-    pub fn watch(self: &Arc<Self>, keepers: &Keepers) {
+    pub fn watch(self: &Arc<Self>) {
+        let keepers = &self.parts.keepers;
         self.watch_guests(keepers);
         self.watch_reserve(keepers);
         self.watch_images(keepers);

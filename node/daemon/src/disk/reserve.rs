@@ -71,7 +71,7 @@ impl DiskKeeper {
 
     pub(super) fn watch_reserve(self: &Arc<Self>, keepers: &Keepers) {
         if self.reserve_bytes > 0 {
-            let keeper = keepers.define("ledger-reserve", "keep disk space for the ledger");
+            let keeper = keepers.define("ledger-reserve", "keep disk space for the ledger").also_during_rebuild();
             let keeper = keeper.woken_by(notifications(&self.is_full)).paced(POLL);
             keeper.spawn((Arc::clone(self), Instant::now(), None), |(this, refill_due, baseline)| {
                 Box::pin(this.tend_reserve(refill_due, baseline))

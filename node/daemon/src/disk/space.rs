@@ -36,10 +36,11 @@ struct Measured {
 
 impl DiskKeeper {
     pub(super) fn watch_space(self: &Arc<Self>, keepers: &Keepers) {
-        keepers.define("set-aside", "collect set-aside data").spawn(Arc::clone(self), |this| Box::pin(this.age()));
+        let keeper = keepers.define("set-aside", "collect set-aside data").also_during_rebuild();
+        keeper.spawn(Arc::clone(self), |this| Box::pin(this.age()));
         // The first measurement leaves the disk to the containers that are starting.
         let first = Measured { disks: [None; 2], at: Instant::now(), cost: SPACE_EVERY / PAUSE_FACTOR / 2 };
-        let keeper = keepers.define("disk-use", "measure the disk");
+        let keeper = keepers.define("disk-use", "measure the disk").also_during_rebuild();
         keeper.spawn((Arc::clone(self), first), |(this, last)| Box::pin(this.update_metrics(last)));
     }
 

@@ -193,6 +193,7 @@ impl Host {
         early::continue_resumed(&mut self.core, &mut self.failover);
         crate::drain::resume(&mut self.core);
         self.lifecycle.wake(&self.core);
+        self.context.keepers.end_rebuild();
         Ok(())
     }
 

@@ -5,6 +5,7 @@
 //!
 //! Invariant: the runs of a keeper never overlap, and an event during a run causes one more run.
 //! Invariant: a keeper that has returned [`Next::Idle`] has no timer until its next event.
+//! Invariant: no keeper acts on the past states through which a rebuilt ledger passes.
 
 mod backoff;
 mod events;
@@ -26,7 +27,7 @@ use godwit_api::error::ApiProblem;
 use godwit_api::view::Problem;
 use status::{Reports, Status};
 pub(super) use tasks::Tasks;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -60,12 +61,25 @@ pub(super) struct Keepers {
     metrics: KeeperMetrics,
     reports: Reports,
     stopping: CancellationToken,
+    is_rebuilding: watch::Sender<bool>,
     panic_file: PathBuf,
 }
 
 impl Keepers {
-    pub fn new(metrics: KeeperMetrics, stopping: CancellationToken, data_dir: &Path) -> Self {
-        Self { metrics, reports: Reports::default(), stopping, panic_file: data_dir.join("panic-in") }
+    pub fn new(metrics: KeeperMetrics, stopping: CancellationToken, data_dir: &Path, is_rebuilding: bool) -> Self {
+        let (is_rebuilding, panic_file) = (watch::Sender::new(is_rebuilding), data_dir.join("panic-in"));
+        Self { metrics, reports: Reports::default(), stopping, is_rebuilding, panic_file }
+    }
+
+    /// Whether the site has lost its ledger, and has yet to fetch blocks that it may have had. The ledger's state is then one of
+    /// the past, with rights and settings that have ended since.
+    pub fn is_rebuilding(&self) -> bool {
+        *self.is_rebuilding.borrow()
+    }
+
+    /// Starts the keepers that have waited for the ledger.
+    pub fn end_rebuild(&self) {
+        self.is_rebuilding.send_replace(false);
     }
 
     /// Defines a keeper. `name` labels its metrics, and `purpose` completes "the keeper keeps failing to".
@@ -75,6 +89,7 @@ impl Keepers {
             site: self.clone(),
             events: Vec::new(),
             woken: Arc::default(),
+            waits_for_rebuild: true,
             delay: None,
             pace: Duration::ZERO,
             retry: Retry::up_to(Duration::from_secs(60)),
@@ -102,6 +117,7 @@ pub(super) struct Keeper {
     status: Status,
     events: Vec<BoxStream<'static, ()>>,
     woken: Arc<Notify>,
+    waits_for_rebuild: bool,
     delay: Option<Duration>,
     pace: Duration,
     retry: Retry,
@@ -122,6 +138,11 @@ impl Keeper {
     /// Delays the first run, which otherwise begins at once.
     pub fn delayed(self, delay: Duration) -> Self {
         Self { delay: Some(delay), ..self }
+    }
+
+    /// Runs the keeper while the ledger is rebuilt too. It must do no harm with a state of the past.
+    pub fn also_during_rebuild(self) -> Self {
+        Self { waits_for_rebuild: false, ..self }
     }
 
     /// Replaces the default back-off, which grows from a second to a minute.
@@ -152,7 +173,10 @@ impl Keeper {
     }
 
     async fn repeat<S>(self, mut state: S, run: Run<S>) {
-        let Self { site, mut status, woken, delay, pace, retry, .. } = self;
+        let Self { site, mut status, woken, waits_for_rebuild, delay, pace, retry, .. } = self;
+        if waits_for_rebuild {
+            drop(site.is_rebuilding.subscribe().wait_for(|is_rebuilding| !is_rebuilding).await);
+        }
         if let Some(delay) = delay {
             status.series.timers.inc();
             sleep(delay).await;

@@ -9,7 +9,7 @@ const MOMENT: Duration = Duration::from_millis(1);
 const DAY: Duration = Duration::from_secs(86_400);
 
 fn keepers() -> Keepers {
-    Keepers::new(KeeperMetrics::default(), CancellationToken::new(), Path::new("/nonexistent"))
+    Keepers::new(KeeperMetrics::default(), CancellationToken::new(), Path::new("/nonexistent"), false)
 }
 
 fn failure() -> Outcome {
@@ -37,6 +37,18 @@ impl Runs {
     async fn assert_none_begins(&mut self) {
         assert!(timeout(MOMENT * 20, self.0.recv()).await.is_err(), "the keeper has run again");
     }
+}
+
+#[tokio::test]
+async fn a_keeper_waits_for_the_end_of_a_rebuild_unless_it_is_exempt() {
+    let (keepers, (sender, value)) = (keepers(), watch::channel(0));
+    keepers.is_rebuilding.send_replace(true);
+    let mut waiting = Runs::of(keepers.define("test", "work").woken_by(changes(&value)));
+    Runs::of(keepers.define("exempt", "work").also_during_rebuild()).finish_next(Ok(Next::Idle)).await;
+    sender.send_replace(1);
+    waiting.assert_none_begins().await;
+    keepers.end_rebuild();
+    waiting.finish_next(Ok(Next::Idle)).await;
 }
 
 #[tokio::test]

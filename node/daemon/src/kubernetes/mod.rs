@@ -210,7 +210,7 @@ impl Controller {
     }
 
     fn follow_node(self: &Arc<Self>, requests: watch::Sender<NodeRequests>, marker: PathBuf) {
-        let keeper = self.context.keepers.define("kubernetes-node", "follow this site's Node");
+        let keeper = self.context.keepers.define("kubernetes-node", "follow this site's Node").also_during_rebuild();
         keeper.retrying(Retry::up_to(RESYNC)).spawn(
             (Arc::clone(self), requests, marker),
             |(this, requests, marker)| {

@@ -38,7 +38,8 @@ impl Governance {
 
     /// Keeps [`Standing::ban`](crate::loop_core::Standing::ban) current.
     pub(super) fn watch_for_ban(self: Arc<Self>) {
-        let keeper = self.context.keepers.define("ban", "ask whether a recovery has banned this site");
+        let keeper =
+            self.context.keepers.define("ban", "ask whether a recovery has banned this site").also_during_rebuild();
         let keeper = keeper.woken_by(changes(&self.context.ledger)).paced(POLL);
         keeper.spawn((self, BTreeSet::new(), None), |(this, before, ban)| Box::pin(this.check_ban(before, ban)));
     }

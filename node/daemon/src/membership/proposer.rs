@@ -137,7 +137,8 @@ impl Governance {
     }
 
     pub(super) fn collect_approvals(self: Arc<Self>) {
-        let keeper = self.context.keepers.define("proposals", "collect the approvals of proposals");
+        let keeper =
+            self.context.keepers.define("proposals", "collect the approvals of proposals").also_during_rebuild();
         keeper.woken_by(notifications(&self.proposed)).spawn(self, |this| Box::pin(this.poll_validators()));
     }
 

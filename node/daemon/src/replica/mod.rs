@@ -269,7 +269,7 @@ impl Ledger {
     }
 
     fn patience(&self) -> Option<Duration> {
-        self.retention.patience(self.committed().height())
+        self.retention.patience(self.committed().height(), self.replica.lost_at() == Some(rebuild::UNDATED))
     }
 
     pub fn step(&mut self, now: Time, input: Input) -> Vec<Effect> {

@@ -17,7 +17,7 @@ const POLL: Duration = Duration::from_secs(10);
 /// Starts the keeper, if the site has an operator's certificate.
 pub fn keep_renewed(context: &SiteContext, identity: Option<Identity>) {
     let Some(state) = identity.zip(context.config.api.certificate.clone()) else { return };
-    let keeper = context.keepers.define("certificate", "read the API's certificate again");
+    let keeper = context.keepers.define("certificate", "read the API's certificate again").also_during_rebuild();
     let keeper = keeper.retrying(Retry::up_to(POLL / 2));
     keeper.spawn(state, |(identity, files)| Box::pin(renew(identity.clone(), files.clone())));
 }
