@@ -50,7 +50,8 @@ impl State {
             // The former validators may have ended the attempt, and the source have resumed its copy. A winner can have the
             // `Yield` before it has the block with its `Ready`.
             let source = Some(auction.source).filter(|_| matches!(auction.phase, Phase::Awarded | Phase::Ready));
-            // They can have ended an early attempt only if no `Yield` exists, or the winner has journaled its refusal.
+            // Unless operators have reclaimed it, they can have ended an early attempt only if no `Yield` exists, or the winner has
+            // journaled its refusal.
             let source = source.filter(|_| self.early_attempt(id).is_none());
             winner.into_iter().chain(source).map(move |site| (*id, auction, site))
         });

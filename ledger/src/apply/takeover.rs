@@ -72,8 +72,12 @@ impl State {
     /// The containers that `Abandon` takes from a site, each with the site that starts it anew.
     #[must_use]
     pub fn abandoned(&self, site: SiteId, restart: bool) -> Vec<(ContainerId, Option<SiteId>)> {
-        // The other party has the container's state: a source reclaims it, and the winner of an early attempt may run it.
-        let is_taken = |open| self.taker(&open).is_some();
+        // The other party has the container's state: a source reclaims it, and the winner of an early attempt may run it. If both are
+        // lost, neither can end that attempt, so the winner counts only while it is a member.
+        let is_taken = |open| match self.early_attempt(&open) {
+            Some(_) => self.taker(&open).is_some_and(|winner| self.member(&winner).is_some()),
+            None => self.taker(&open).is_some(),
+        };
         let home_of = |id: &ContainerId| self.home(id).filter(|_| self.fleet_of(id).is_none()).map(|home| home.site);
         let heir = |id: &ContainerId| {
             let is_able =

@@ -100,11 +100,14 @@ impl World {
             let Some(at) = taker.and_then(|site| self.place(&site)) else { continue };
             let container = auction.body.container;
             let is_reclaimed = commit.events.contains(&Event::Amended { change: MeshChange::Reclaim { container } });
+            let abandons = |event: &Event| matches!(event, Event::Amended { change: MeshChange::Abandon { site, .. } } if *site == auction.source);
+            let is_abandoned =
+                taker.is_some_and(|site| commit.state.member(&site).is_none()) && commit.events.iter().any(abandons);
             let is_recalled = before.offer_attributes(&offer).and_then(|its| its.offer.get()) == Some(Early::Recalled);
             match event {
                 Event::Received { .. } if is_recalled => self.mark(Mark::ReceiptBeatsRecall),
                 Event::Returned { possible_loss: true, .. } => self.mark(Mark::ReclaimedEarly),
-                Event::Ended { .. } if is_reclaimed => {
+                Event::Ended { .. } if is_reclaimed || is_abandoned => {
                     self.hosts[at].alone.written_off.insert(container);
                     self.early.reclaimed.insert((at, offer), container);
                     self.checker.lost(&container);

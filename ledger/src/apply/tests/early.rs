@@ -3,6 +3,8 @@
 use godwit_protocol::attributes::{Attributes, Tag};
 use godwit_protocol::handoff::early::Early;
 use godwit_protocol::record::abort::{NeverYielded, Then};
+use godwit_protocol::record::amendment::MeshChange;
+use godwit_protocol::record::membership::Change;
 use godwit_protocol::{Epoch, Message, OfferId};
 
 use super::constraints::{at_sites, confined, constrain};
@@ -83,9 +85,19 @@ fn only_a_recalled_attempt_is_reclaimed_before_its_receipt() {
 }
 
 #[test]
+fn a_container_whose_two_sites_are_lost_is_abandoned_once_the_winner_is_removed() {
+    let (mut mesh, id) = readied(registered(5), BOTH);
+    assert_eq!(mesh.state.abandoned(site(0), false), []);
+    mesh.signers = vec![0, 2, 3];
+    mesh.say(2, mesh.membership(0, Change::Remove(site(1)), &[0, 2, 3]));
+    mesh.say(2, mesh.amendment(MeshChange::Abandon { site: site(0), restart: false }, &[0, 2, 3]));
+    assert_eq!((mesh.state.offer(&id), owner(&mesh)), (None, None));
+}
+
+#[test]
 fn a_changed_constraint_recalls_the_attempt_and_still_admits_its_receipt() {
     let mut mesh = confined();
-    mesh.agree(godwit_protocol::record::amendment::MeshChange::Upgrade { rules: 5 });
+    mesh.agree(MeshChange::Upgrade { rules: 5 });
     let (mut mesh, id) = readied(mesh, BOTH);
     mesh.say(0, constrain(at_sites(&[0, 2])));
     assert!(mesh.state.is_recalled(&id));

@@ -197,10 +197,16 @@ impl<E: Engine> Containers<E> {
         if deploys[0].options.group.is_some() && self.check_whole(&deploys).is_err() {
             return self.forget_absent_members(deploys[0]).await.and(Err(ErrorKind::StillRunning));
         }
-        for SavedMember { container, found, init, .. } in members {
-            let is_starting = || JobLogs(&self.config).get(*container).is_some_and(|log| log.is_starting());
-            if init.is_none() && (is_starting() || self.expect(*container).await?.started_at != found.started_at) {
+        for SavedMember { container, found, sleep, .. } in members.iter().filter(|member| member.init.is_none()) {
+            if JobLogs(&self.config).get(*container).is_some_and(|log| log.is_starting()) {
                 return Err(ErrorKind::StillRunning);
+            }
+            let present = self.expect(*container).await?;
+            match sleep {
+                _ if present.started_at == found.started_at => {}
+                // The engine also counts the start of a ready sleeper, which runs nothing.
+                Some(sleep) if present.state != State::Running => self.check_files_unchanged(sleep).await?,
+                _ => return Err(ErrorKind::StillRunning),
             }
         }
         Ok(())

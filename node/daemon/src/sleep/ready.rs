@@ -13,7 +13,6 @@ use tracing::info;
 use crate::activity::Request;
 use crate::keeper::{Backoffs, Next, Outcome, Retry};
 use crate::lifecycle::Lifecycle;
-use crate::lifecycle::autostart::is_certainly_ours;
 use crate::loop_core::Completion;
 use crate::problem::engine;
 
@@ -78,7 +77,7 @@ impl Lifecycle {
     /// Works in the container's queue of tasks. Returns false if the sleeper could not wake now.
     async fn set_ready(&self, leader: ContainerId, is_wanted: bool) -> Result<bool, ApiProblem> {
         let queued = self.event_loop.core(move |core| {
-            let may_wake = core.allows(&leader, Request::Wake) && matches!(is_certainly_ours(core, &leader), Ok(true));
+            let may_wake = core.allows(&leader, Request::Wake) && core.owns(&leader) && core.doubt(&leader).is_none();
             (may_wake || !is_wanted).then(|| {
                 let (runtime, platform) = (Arc::clone(&core.context.runtime), core.site.platform().clone());
                 let (work, completion) = Completion::of(async move {

@@ -79,7 +79,8 @@ pub async fn abandon(api: &ApiClient, args: AbandonArgs, out: Out) -> Result<(),
     let offered: Vec<_> = taken.iter().copied().filter(|one| one.offer.is_some()).collect();
     if !offered.is_empty() {
         out.remark(&format!(
-            "these stay if the target of their move may run them: {}; repeat the command for any that return to {}",
+            "these stay if the target of their move may run them: {}; repeat the command for any that return to {}, or \
+             after `godwit member remove` of a target that is lost too",
             names(&offered),
             args.site
         ));
