@@ -536,7 +536,7 @@ pub const KEYS: &[Key] = &[
     key(
         "ledger_reserve_mb",
         "0",
-        "Disk space that is set aside for the ledger, in MiB; 512 suits most sites. Containers that go on filling a \
+        "Disk space that is set aside for the ledger, in MiB; 256 suits most sites. Containers that go on filling a \
          full disk are stopped. 0 sets nothing aside.",
     ),
     key(
