@@ -80,6 +80,21 @@ fn goes_on(mesh: &Mesh) -> Result<()> {
     Ok(())
 }
 
+/// A full disk leaves the beginning of an entry in Docker's file, and Docker's own reader ends there.
+#[test]
+fn output_after_a_torn_entry_is_shown_and_moves() -> Result<()> {
+    let mesh = Mesh::joined_in_lab(&[], &[Settings::usual(), Settings::usual()])?;
+    let first = mesh.node(1);
+    let script = r#"for ((i = 0; ; i++)); do echo "<$i>"; echo "<$i>" >&2; sleep 0.02; done"#;
+    first.site().put(script.as_bytes(), "/tmp/run.sh")?;
+    first.site().shell(IMAGE)?;
+    first.say(&["deploy", "talker", "--name", "talker", "--cpus", "0.2", "--memory", "64m"])?;
+    first.site().shell(r#"printf '{"log":"to' >>"$(docker inspect --format '{{.LogPath}}' $(docker ps -q))""#)?;
+    goes_on(&mesh)?;
+    mesh.moves("talker", "s1", "s2")?;
+    goes_on(&mesh)
+}
+
 #[test]
 fn a_container_that_returns_carries_only_the_log_that_the_site_lacks() -> Result<()> {
     const LOG_MB: u64 = 3;

@@ -4,6 +4,7 @@
 pub(super) mod flush;
 pub(crate) mod known;
 pub mod output;
+pub(crate) mod read;
 pub(super) mod rotation;
 pub mod transfer;
 
@@ -36,10 +37,16 @@ struct Json {
     time: String,
 }
 
-impl LogLine {
-    /// From what Docker has logged, without an end of ours that was not taken out in time.
-    pub(super) fn of_docker(stderr: bool, logged: &[u8]) -> Self {
-        Self { stderr, bytes: logged.strip_suffix(flush::END.as_bytes()).unwrap_or(logged).to_vec() }
+impl Json {
+    /// How each entry begins. Within an entry's strings the quotes would be escaped.
+    const START: &[u8] = br#"{"log":""#;
+
+    /// The entry that ends a line. Docker appends to an entry that a full disk or a power cut has torn.
+    fn last_of(line: &[u8]) -> Option<Self> {
+        serde_json::from_slice(line).ok().or_else(|| {
+            let start = line.windows(Self::START.len()).rposition(|bytes| bytes == Self::START)?;
+            serde_json::from_slice(&line[start..]).ok()
+        })
     }
 }
 
@@ -47,9 +54,13 @@ impl Logged {
     /// None for what is no line of a log, or an empty part of one.
     #[must_use]
     pub fn parse(line: &[u8]) -> Option<Self> {
+        // A power cut may leave zeros in place of the last entries.
+        let line = &line[line.iter().take_while(|byte| **byte == 0).count()..];
         if line.starts_with(b"{") {
-            let Json { log, stream, time } = serde_json::from_slice(line).ok()?;
-            let line = LogLine::of_docker(stream == "stderr", log.as_bytes());
+            let Json { log, stream, time } = Json::last_of(line)?;
+            // An end of ours may not have been erased yet.
+            let bytes = log.strip_suffix(flush::END).unwrap_or(&log).into();
+            let line = LogLine { stderr: stream == "stderr", bytes };
             return (!line.bytes.is_empty()).then_some(Self { time, line });
         }
         let mut parts = line.splitn(4, |byte| *byte == b' ');

@@ -1,12 +1,13 @@
-//! Reads a container's log through Docker's API.
+//! Streams a container's log until Docker says that it has ended.
 
-use bollard::container::LogOutput;
-use bollard::query_parameters::LogsOptionsBuilder;
+use bollard::errors::Error::{DockerContainerWaitError, DockerResponseServerError};
+use bollard::query_parameters::WaitContainerOptions;
 use futures::stream::BoxStream;
-use futures::{StreamExt, TryStreamExt};
+use futures::{FutureExt, StreamExt};
 
 use super::DockerRuntime;
 use crate::engine::Container;
+use crate::logs::read;
 use crate::{ErrorKind, LogLine, Logs};
 
 impl DockerRuntime {
@@ -17,22 +18,17 @@ impl DockerRuntime {
         logs: Logs,
         is_timed: bool,
     ) -> BoxStream<'static, Result<LogLine, ErrorKind>> {
-        let tail = logs.tail.map_or_else(|| "all".to_owned(), |lines| lines.to_string());
-        let options = LogsOptionsBuilder::new().stdout(true).stderr(true).follow(logs.follow).tail(&tail);
-        let mut is_begun = [false; 2];
-        let parts = self.docker.logs(&found.id, Some(options.timestamps(is_timed).build())).map_ok(move |output| {
-            let (stderr, bytes) = (matches!(output, LogOutput::StdErr { .. }), output.into_bytes());
-            // Docker puts the time before each part of a line.
-            let space = bytes.iter().position(|byte| *byte == b' ').filter(|_| is_timed);
-            let (time, text) = bytes.split_at(space.map_or(0, |at| at + 1));
-            let mut part = LogLine::of_docker(stderr, text);
-            if let Some(last) = part.bytes.last()
-                && !std::mem::replace(&mut is_begun[usize::from(stderr)], *last != b'\n')
-            {
-                part.bytes = [time, &part.bytes].concat();
+        // One request, which begins with the first poll, and which Docker answers when the container does not run.
+        let mut end = self.docker.wait_container(&found.id, None::<WaitContainerOptions>).boxed();
+        let runs = move || match end.next().now_or_never() {
+            None => Ok(true),
+            Some(None | Some(Ok(_))) => Ok(false),
+            // An exit code other than 0, or a removed container.
+            Some(Some(Err(DockerContainerWaitError { .. } | DockerResponseServerError { status_code: 404, .. }))) => {
+                Ok(false)
             }
-            part
-        });
-        parts.map_err(ErrorKind::from).boxed()
+            Some(Some(Err(error))) => Err(error.into()),
+        };
+        read::stream(found.log.clone(), logs, is_timed, runs)
     }
 }
