@@ -94,7 +94,7 @@ prepare_checkout() {
   step "install what is missing"
   tests/setup.sh
 
-  step "build (the first time, RocksDB and some 600 crates: 15 to 25 minutes on two cores)"
+  step "build (the first time, RocksDB and some 600 crates: 10 to 25 minutes on two cores)"
   target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
   touch "$logs/began"
   # The sites' root file system is mostly downloaded, so it is built beside the compiler.
