@@ -20,16 +20,15 @@ build() {
   rm -rf "$work"/{source,target,installing}
   mkdir -p "$work/source"
   git archive "$commit" | tar -x -C "$work/source"
-  # With the release's own profiles cargo would compile many dependencies again. They end each manifest.
-  sed -i '/^\[profile\./,$d' "$work/source/Cargo.toml"
-  sed -n '/^\[profile\./,$p' Cargo.toml >>"$work/source/Cargo.toml"
+  # With the release's own profiles cargo would compile many dependencies again.
+  sed -n '/^\[profile\./,$p' Cargo.toml >"$work/source/profiles.toml"
   # In a shared directory cargo would overwrite the programs under test.
   [[ ! -d $target/debug/deps ]] || copy_dependencies "$target/debug" "$work/target/debug"
   # Cargo runs in this checkout and so reads its .cargo/config.toml alone. The release's file would change the compiler's
   # flags and the path in HOST_CXX, and so compile every dependency again. These two crates take long to optimise.
   GODWIT_DASHBOARD=prebuilt CARGO_INCREMENTAL=0 cargo build --locked --manifest-path "$work/source/Cargo.toml" \
-    --target-dir "$work/target" --config=profile.dev.package.godwit-{protocol,ledger}.opt-level=0 \
-    --config=profile.dev.package.godwit.codegen-units=16 \
+    --target-dir "$work/target" --config="$work/source/profiles.toml" \
+    --config=profile.dev.package.godwit-{protocol,ledger}.opt-level=0 --config=profile.dev.package.godwit.codegen-units=16 \
     "${SELECTION[@]}" --bin godwit --bin godwit-runtime "${WITH_DEV_FEATURES[@]}"
   install -D -s -t "$work/installing" "$work"/target/debug/{godwit,godwit-runtime}
   mv "$work/installing" "$work/bin"
