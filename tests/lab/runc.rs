@@ -119,7 +119,11 @@ fn a_container_is_run_stopped_and_removed_by_the_same_commands() -> Result<()> {
     mesh.until("it serves again by itself", LONG, |_| workload.count())?;
     node.say(&["stop", "local"])?;
     node.power_cycle().map_err(|why| mesh.explained(why))?;
-    let stopped = node.container("local")?;
+    let stopped = mesh.until("the site has asked its engine", LONG, |_| {
+        let found = node.container("local")?;
+        ensure!(found.state != "unknown", "{found:?}");
+        Ok(found)
+    })?;
     ensure!(stopped.state == "stopped", "{stopped:?}");
     node.say(&["start", "local"])?;
     mesh.until("it serves again", LONG, |_| workload.count())?;
