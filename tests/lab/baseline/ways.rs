@@ -57,8 +57,8 @@ fn a_poorer_standby_takes_over_with_the_baseline() -> Result<()> {
 fn a_group_and_its_health_checks_have_the_meshs_baseline() -> Result<()> {
     let sites = Sites::up(&[])?;
     sites.0.node(1).put("/tmp/compose.yaml", PROJECT.as_bytes())?;
-    // The baseline `mesh` counts only the sites that have been heard.
-    sites.shows("godwit sites --moves --json | jq -c '.machines | map(.sites)'", r#"[["s1"],["s2"]]"#)?;
+    // The baseline `mesh` counts a site once its announcement has come, which may be later than its capacity.
+    sites.shows("godwit sites --moves", "s2 lacks the instruction set rdtscp")?;
     sites.says("godwit apply; godwit check b", "its baseline is mesh")?;
     for (count, site) in [(1, "s2"), (2, "s1")] {
         sites.says(
