@@ -126,6 +126,8 @@ fn the_second_of_two_sites_recovers_and_the_first_is_shut_out_when_it_returns() 
     mesh.until("the first site counts as silent", LONG, |_| says(&second, planned, "kept cam at lost sites db"))?;
     let recovered: Value = second.ask(&["recover", "--lost", "s1"]).map_err(|why| mesh.explained(why))?;
     let hash = recovered["block"].as_str().context("no hash")?;
+    // The operator key was lost with the first site, and a site without a mandate gets none of the operator's containers.
+    second.say(&["operator", "replace"])?;
     let third = Node::in_lab(&lab.site(3));
     run(&mut setup::command(&third, &["join", &setup::invite(&second, &[])?], &settings)?)?;
     mesh.add(third)?;
