@@ -44,9 +44,7 @@ fn counts_on(script: &str) -> Result<()> {
     nodes[1].run_with(vec!["--set".to_owned(), "engine=runc".to_owned()]);
     let mesh = Mesh::found(nodes, &Settings::usual())?;
     let first = mesh.node(1);
-    first.site().put(script.as_bytes(), "/tmp/run.sh")?;
-    first.site().shell(IMAGE)?;
-    first.say(&["deploy", "talker", "--name", "talker", "--cpus", "0.2", "--memory", "64m"])?;
+    deploy_talker(first, script)?;
     goes_on(&mesh)?;
     for (from, to) in [("s1", "s2"), ("s2", "s3"), ("s3", "s1")] {
         mesh.moves("talker", from, to)?;
@@ -60,6 +58,12 @@ fn counts_on(script: &str) -> Result<()> {
     ensure!(offer.state == "done" && offer.winner_name.as_deref() != Some("s4"), "{offer:?}\n{}", mesh.explain());
     mesh.node(4).site().shell("umount /run/godwit/handoffs")?;
     goes_on(&mesh)
+}
+
+fn deploy_talker(node: &Node, script: &str) -> Result<()> {
+    node.site().put(script.as_bytes(), "/tmp/run.sh")?;
+    node.site().shell(IMAGE)?;
+    node.say(&["deploy", "talker", "--name", "talker", "--cpus", "0.2", "--memory", "64m"]).map(drop)
 }
 
 fn goes_on(mesh: &Mesh) -> Result<()> {
@@ -86,9 +90,7 @@ fn output_after_a_torn_entry_is_shown_and_moves() -> Result<()> {
     let mesh = Mesh::joined_in_lab(&[], &[Settings::usual(), Settings::usual()])?;
     let first = mesh.node(1);
     let script = r#"for ((i = 0; ; i++)); do echo "<$i>"; echo "<$i>" >&2; sleep 0.02; done"#;
-    first.site().put(script.as_bytes(), "/tmp/run.sh")?;
-    first.site().shell(IMAGE)?;
-    first.say(&["deploy", "talker", "--name", "talker", "--cpus", "0.2", "--memory", "64m"])?;
+    deploy_talker(first, script)?;
     first.site().shell(r#"printf '{"log":"to' >>"$(docker inspect --format '{{.LogPath}}' $(docker ps -q))""#)?;
     goes_on(&mesh)?;
     mesh.moves("talker", "s1", "s2")?;
