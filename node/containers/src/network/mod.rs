@@ -313,6 +313,11 @@ impl Routes {
         }
         let mut buffer = self.buffer.lock().await;
         let next_hop = next_hop();
+        let is_away = matches!(next_hop, NextHop::Via(_) | NextHop::Tunnel);
+        // The route for marked packets comes first and goes last: without it they would take the direct route.
+        if let Some(device) = self.tunnel.filter(|_| is_away) {
+            reply_routing::add_route(&self.handle, address, device).await.map_err(|error| failed(error.to_string()))?;
+        }
         let set = match next_hop {
             NextHop::Here => self.remove(host_route(address, METRIC_PERSISTENT)).await,
             NextHop::Via(site) => {
@@ -332,10 +337,8 @@ impl Routes {
             _ => self.remove(host_route(address, METRIC_DEVICE)).await,
         };
         passing.map_err(|error| failed(error.to_string()))?;
-        if let Some(device) = self.tunnel {
-            let is_away = matches!(next_hop, NextHop::Via(_) | NextHop::Tunnel);
-            let led = reply_routing::set_route(&self.handle, address, is_away.then_some(device)).await;
-            led.map_err(|error| failed(error.to_string()))?;
+        if self.tunnel.is_some() && !is_away {
+            reply_routing::remove_route(&self.handle, address).await.map_err(|error| failed(error.to_string()))?;
         }
         if let Err(error) = self.set_ipv6_route(address, next_hop, &buffer).await {
             tracing::warn!(%address, %error, "cannot set the container's IPv6 route");
@@ -366,7 +369,7 @@ impl Routes {
         if next_hop == NextHop::Here {
             warn_if_failed(address, self.forwards.close(address).await);
         }
-        if let NextHop::Via(_) | NextHop::Tunnel = next_hop {
+        if is_away {
             self.answer_for(address);
         }
         Ok(())
@@ -543,6 +546,45 @@ mod tests {
             });
             let found = std::fs::read_to_string(Path::new("/proc/sys").join(redirects)).expect("it is there");
             assert_eq!(found.trim(), "0");
+        })
+        .join()
+        .expect("as promised");
+    }
+
+    /// On the direct route, the next site would answer the client itself, untranslated. As root: in a network namespace of its own.
+    #[test]
+    fn a_translated_packet_is_held_or_tunnelled_at_each_step_of_a_change_of_route() {
+        std::thread::spawn(|| {
+            become_site();
+            ip("link add c0 type veth peer name c1");
+            ip("link set c0 up");
+            ip("link set c1 up");
+            ip("addr add 192.0.2.1/24 dev c0");
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+            runtime.block_on(async {
+                let (tunnel, _leaving) = Tunnel::new();
+                let routes = Routes::open(RANGE).expect("netlink").with_tunnel(&tunnel).await;
+                let address = Address(Ipv4Addr::new(10, 50, 0, 2));
+                routes.set(address, NextHop::Nowhere).await.expect("held");
+                let lookup = ["route", "get", "10.50.0.2", "mark", &reply_routing::MARK.to_string()];
+                let mut change = std::pin::pin!(routes.set(address, NextHop::Via(Ipv4Addr::new(192, 0, 2, 2))));
+                let mut devices = Vec::new();
+                // Each netlink request takes one poll.
+                let watched = std::future::poll_fn(|context| {
+                    let found = std::process::Command::new("ip").args(lookup).output().expect("iproute2 is there");
+                    devices.push(
+                        String::from_utf8_lossy(&found.stdout)
+                            .split(' ')
+                            .skip_while(|it| *it != "dev")
+                            .nth(1)
+                            .map(str::to_owned),
+                    );
+                    change.as_mut().poll(context)
+                });
+                watched.await.expect("routed");
+                devices.dedup();
+                assert_eq!(devices, [packet_buffer::DEVICE, tunnel::DEVICE].map(|name| Some(name.to_owned())));
+            });
         })
         .join()
         .expect("as promised");

@@ -60,19 +60,16 @@ pub(crate) async fn open(handle: &Handle, range: Range, device: u32) -> Result<(
     Ok(())
 }
 
-/// Marked packets for a container elsewhere go into this device; for one that is here, or waits here, they go as all others.
-pub(crate) async fn set_route(handle: &Handle, address: Address, device: Option<u32>) -> Result<(), rtnetlink::Error> {
-    let route = |metric| host_route(address, metric).table_id(TABLE);
-    match device {
-        Some(device) => {
-            replace(handle, route(METRIC_PERSISTENT).kind(RouteType::BlackHole)).await?;
-            replace(handle, route(METRIC_DEVICE).output_interface(device)).await
-        }
-        None => {
-            remove(handle, route(METRIC_DEVICE)).await?;
-            remove(handle, route(METRIC_PERSISTENT)).await
-        }
-    }
+/// Routes the marked packets for a container elsewhere into this device. The blackhole route behind it comes second, and drops none.
+pub(crate) async fn add_route(handle: &Handle, address: Address, device: u32) -> Result<(), rtnetlink::Error> {
+    replace(handle, host_route(address, METRIC_DEVICE).table_id(TABLE).output_interface(device)).await?;
+    replace(handle, host_route(address, METRIC_PERSISTENT).table_id(TABLE).kind(RouteType::BlackHole)).await
+}
+
+/// Routes the marked packets for a container that is here, or waits here, like all others.
+pub(crate) async fn remove_route(handle: &Handle, address: Address) -> Result<(), rtnetlink::Error> {
+    remove(handle, host_route(address, METRIC_PERSISTENT).table_id(TABLE)).await?;
+    remove(handle, host_route(address, METRIC_DEVICE).table_id(TABLE)).await
 }
 
 /// In their order: a connection that came through the tunnel is marked; one that has found another way is no more; one that a
