@@ -70,6 +70,16 @@ impl Budget {
         }
     }
 
+    /// The larger of two uses, in each part.
+    pub(crate) fn max(self, other: Self) -> Self {
+        Self {
+            containers: self.containers.max(other.containers),
+            cpu: self.cpu.max(other.cpu),
+            memory: self.memory.max(other.memory),
+            gpus: self.gpus.max(other.gpus),
+        }
+    }
+
     /// The first part of this use that exceeds a bound.
     pub(crate) fn excess(&self, most: &Self) -> Option<&'static str> {
         let parts = [
@@ -92,7 +102,7 @@ pub struct DefinedBy {
 }
 
 // Asserted by the site that registers the container.
-// Checked by nobody: it grants nothing, and a lie only misleads `godwit inspect`.
+// Checked by nobody. It chooses the budget only if a site of the host's own operator has asserted it.
 impl Tag for DefinedBy {
     const TAG: u16 = 39;
     const CRITICAL: bool = false;
@@ -123,7 +133,7 @@ pub enum Unwelcome {
     )]
     Budget(&'static str),
     /// No agreement lets memory come from the source's operator.
-    #[error("it takes no memory from the source's operator: use `migrate --restart`")]
+    #[error("it takes no memory from the source's operator without `--with-memory`: use `migrate --restart`")]
     OnlyFiles,
     /// The checkpoint would have to be verified.
     #[error("it needs Godwit's CRIU to verify the source's checkpoint")]
@@ -137,8 +147,10 @@ pub enum Unwelcome {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Hosting {
-    /// The site's operator.
+    /// The site's operator, by [`Self::operator_of`].
     pub operator: Option<OperatorId>,
+    /// Whether any member of the mesh has an operator.
+    pub has_operators: bool,
     /// Whether other operators need an agreement.
     pub is_by_agreement: bool,
     /// The operators that need none, because they may deploy here.
@@ -154,6 +166,13 @@ pub struct Hosting {
 }
 
 impl Hosting {
+    /// The operator that a site with this mandate counts as. Any member can go without a mandate, so in a mesh with operators such a
+    /// site is an operator of its own, whose key is the site's.
+    #[must_use]
+    pub fn operator_of(&self, site: SiteId, mandate: Option<OperatorId>) -> Option<OperatorId> {
+        mandate.or(self.has_operators.then_some(OperatorId(site.0)))
+    }
+
     /// Whether the site verifies the checkpoints from a site of this operator.
     #[must_use]
     pub fn verifies(&self, source: Option<OperatorId>) -> bool {
@@ -178,6 +197,14 @@ impl Hosting {
         if self.needs_agreement(source) && !self.agreement(source).is_some_and(|its| its.with_memory) {
             return Err(Unwelcome::OnlyFiles);
         }
+        self.check_verifier(source, is_asleep)
+    }
+
+    /// Checks that the site can verify a checkpoint from a site of this operator, if it has to.
+    ///
+    /// # Errors
+    /// The reason why it cannot.
+    pub fn check_verifier(&self, source: Option<OperatorId>, is_asleep: bool) -> Result<(), Unwelcome> {
         match self.verifies(source) {
             true if is_asleep => Err(Unwelcome::Asleep),
             true if !self.can_verify => Err(Unwelcome::UnpatchedCriu),

@@ -63,9 +63,7 @@ impl Work {
     fn check_home(&self, author: &SiteId, register: &Register, attributes: &Attributes) -> Result<(), Refusal> {
         if !attributes.has::<Home>() {
             let state = &self.state;
-            let has_operator =
-                || state.extensions.trust.sites.iter().any(|(site, _)| state.operator_of(site).is_some());
-            let needs_home = state.distrusts_strangers() && !planted::is(Bug::AcceptHomeless) && has_operator();
+            let needs_home = state.distrusts_strangers() && !planted::is(Bug::AcceptHomeless) && state.has_operators();
             return if needs_home { Err(Refusal::Homeless) } else { Ok(()) };
         }
         let home: Home = attributes.get().ok_or(Refusal::MalformedHome)?;

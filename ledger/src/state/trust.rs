@@ -73,6 +73,21 @@ impl State {
         Some(self.declaration(site)?.mandate.as_ref()?.author)
     }
 
+    /// Whether any member has an operator.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_operators(&self) -> bool {
+        self.extensions.trust.sites.iter().any(|(site, _)| self.operator_of(site).is_some())
+    }
+
+    /// Whether two members are of one operator. Without a mandate they are so only in a mesh without operators.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn are_of_one_operator(&self, one: &SiteId, other: &SiteId) -> bool {
+        let operator = self.operator_of(one);
+        one == other || operator == self.operator_of(other) && (operator.is_some() || !self.has_operators())
+    }
+
     /// The operator for whom a member may give commands.
     pub(crate) fn commands_for(&self, site: &SiteId) -> Option<OperatorId> {
         Some(self.declaration(site)?.mandate.as_ref().filter(|mandate| mandate.body.commands)?.author)

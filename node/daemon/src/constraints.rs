@@ -34,7 +34,7 @@ pub(super) fn keep_to_operator(context: &SiteContext, constraints: &mut Constrai
     if let Some(own) = context.mandate().filter(|its| !state.is_void(its)) {
         let hosts = state.partners(own.author).iter().filter(|its| its.may_run_ours).map(|its| its.operator);
         constraints.operators = List::first([own.author].into_iter().chain(hosts));
-    } else if state.members().any(|member| state.operator_of(&member.site).is_some()) {
+    } else if state.has_operators() {
         // No other site is known to be of the same operator.
         constraints.sites = List::first([context.me]);
     }

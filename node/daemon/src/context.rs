@@ -178,6 +178,14 @@ impl SiteContext {
         home.site == self.me || its == own || is_behind() || is_ahead()
     }
 
+    /// Whether a member is of this site's operator. This site knows its own mandate before the ledger does.
+    pub fn shares_operator_with(&self, state: &State, site: &SiteId) -> bool {
+        match self.own_operator().filter(|_| state.rules() >= CONSTRAINT_RULES) {
+            Some(own) => *site == self.me || state.operator_of(site) == Some(own),
+            None => state.are_of_one_operator(&self.me, site),
+        }
+    }
+
     /// Moves the volumes that are kept for a tenant under replaced operator keys to their successors' scopes.
     pub fn carry_kept_volumes(&self, tenant: Option<&TenantName>) -> Result<(), ApiProblem> {
         let engine = self.config.data_dir.join(ENGINE);
@@ -228,10 +236,12 @@ impl SiteContext {
     /// This site's policy towards other operators. Below rules 3 the ledger names no site's operator, so none counts as another's.
     pub fn hosting(&self, state: &State) -> Hosting {
         let (config, mut hosting) = (&self.config, Hosting::default());
-        hosting.operator = self.own_operator().filter(|_| state.rules() >= CONSTRAINT_RULES);
+        hosting.has_operators = state.has_operators();
+        let own = self.own_operator().filter(|_| state.rules() >= CONSTRAINT_RULES);
+        hosting.operator = hosting.operator_of(self.me, own);
         hosting.is_by_agreement = config.hosts_by_agreement && state.rules() >= CONSTRAINT_RULES;
         hosting.obeyed.clone_from(&config.operators);
-        hosting.partners = hosting.operator.map(|own| state.partners(own).to_vec()).unwrap_or_default();
+        hosting.partners = own.map(|own| state.partners(own).to_vec()).unwrap_or_default();
         hosting.verification = config.verification;
         hosting.can_verify = self.terms.has_machine_patches();
         hosting.ceiling = config.admission.guest_ceiling;

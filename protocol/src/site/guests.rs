@@ -3,6 +3,7 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::ToString;
 use alloc::sync::{Arc, Weak};
+use alloc::vec::Vec;
 
 use super::Site;
 use crate::attributes::Attributes;
@@ -20,8 +21,8 @@ type Charged = (Option<OperatorId>, Budget);
 #[derive(Clone, Debug, Default)]
 pub(super) struct Guests {
     hosting: Hosting,
-    /// The containers that this site is starting, and that the ledger does not have yet.
-    starting: BTreeMap<ContainerId, (Weak<()>, Charged)>,
+    /// The containers that this site is starting or updating, with limits that the ledger may not have.
+    starting: Vec<(Weak<()>, ContainerId, Charged)>,
 }
 
 #[doc(hidden)]
@@ -49,7 +50,8 @@ impl Site {
         self.check_budget(self.operator_for(attributes, &self.config.me), self.charge(limits), is_replaced)
     }
 
-    /// As [`Self::check_guest`] for a new container, which then counts for as long as the result is kept.
+    /// As [`Self::check_guest`] for a new container or revision, which then counts for as long as the result is kept. A revision may
+    /// be rolled back, so the present limits count for as long.
     ///
     /// # Errors
     /// As [`Self::check_guest`].
@@ -59,11 +61,35 @@ impl Site {
         attributes: &Attributes,
         limits: &Profile,
     ) -> Result<Arc<()>, Unwelcome> {
-        self.check_guest((attributes, limits), |_| false)?;
-        let (start, charged) = (Arc::new(()), (self.operator_for(attributes, &self.config.me), self.charge(limits)));
-        self.guests.starting.retain(|_, (earlier, _)| earlier.strong_count() > 0);
-        self.guests.starting.insert(id, (Arc::downgrade(&start), charged));
+        self.check_guest((attributes, limits), |other| *other == id)?;
+        let charge = self.charge(limits).max(self.charged(&id).unwrap_or_default().1);
+        let (start, operator) = (Arc::new(()), self.operator_for(attributes, &self.config.me));
+        self.guests.starting.retain(|(earlier, ..)| earlier.strong_count() > 0);
+        self.guests.starting.push((Arc::downgrade(&start), id, (operator, charge)));
         Ok(start)
+    }
+
+    /// Checks that a container or group may come up from this site's copy. `recovering` are those that the site is taking over.
+    ///
+    /// An update or a new agreement can leave more copies here than the budget has room for. The smallest ones then get that room.
+    ///
+    /// # Errors
+    /// As [`Self::check_guest`].
+    pub fn check_standby(&self, leader: ContainerId, recovering: &[ContainerId]) -> Result<(), Unwelcome> {
+        self.check_group(leader, |_| false).or_else(|_| {
+            let mut left_out: BTreeSet<_> = self.standby_for.iter().chain(recovering).copied().collect();
+            let size = |id: &ContainerId| {
+                let sum = self.demands(*id).into_values().fold(Budget::default(), Budget::plus);
+                (sum.gpus, sum.memory, sum.cpu, *id)
+            };
+            let own = size(&leader);
+            for (.., other) in left_out.iter().map(size).filter(|its| *its < own).collect::<BTreeSet<_>>() {
+                if self.check_group(other, |id| left_out.contains(id)).is_ok() {
+                    left_out.remove(&other);
+                }
+            }
+            self.check_group(leader, |id| left_out.contains(id))
+        })
     }
 }
 
@@ -73,16 +99,25 @@ impl Site {
         let (leader, files) = (open.body.container, self.offered_files(open));
         let is_asleep = files.is_some_and(|files| files.is_asleep);
         let has_memory = is_asleep || files.is_none() && self.is_stateful(&leader) && !open.body.needs.is_for_files();
+        let verdict = self.check_group(leader, |_| false);
+        let check_memory = || self.guests.hosting.check_memory(self.operator_of(&open.source), is_asleep);
+        let verdict = verdict.and_then(|()| if has_memory { check_memory() } else { Ok(()) });
+        verdict.map_err(|why| Reason::Failed(Text::clipped(&why.to_string())))
+    }
+
+    /// Checks that a container or group fits its budget, beside all others but the groups whose leader `is_left_out`.
+    fn check_group(&self, leader: ContainerId, is_left_out: impl Fn(&ContainerId) -> bool) -> Result<(), Unwelcome> {
+        let is_replaced = |id: &ContainerId| self.leader(id) == leader || is_left_out(&self.leader(id));
+        self.demands(leader).into_iter().try_for_each(|(operator, sum)| self.check_budget(operator, sum, is_replaced))
+    }
+
+    /// What a container or group counts for, by operator.
+    fn demands(&self, leader: ContainerId) -> BTreeMap<Option<OperatorId>, Budget> {
         let mut demands = BTreeMap::<_, Budget>::new();
         for (operator, charge) in self.group_members(&leader).filter_map(|member| self.charged(&member)) {
             demands.insert(operator, charge.plus(demands.get(&operator).copied().unwrap_or_default()));
         }
-        let is_its = |id: &ContainerId| self.leader(id) == leader;
-        let verdict =
-            demands.into_iter().try_for_each(|(operator, demand)| self.check_budget(operator, demand, is_its));
-        let check_memory = || self.guests.hosting.check_memory(self.operator_of(&open.source), is_asleep);
-        let verdict = verdict.and_then(|()| if has_memory { check_memory() } else { Ok(()) });
-        verdict.map_err(|why| Reason::Failed(Text::clipped(&why.to_string())))
+        demands
     }
 
     fn check_budget(
@@ -102,12 +137,15 @@ impl Site {
     fn used_except(&self, operator: Option<OperatorId>, is_replaced: impl Fn(&ContainerId) -> bool) -> Budget {
         let bids = self.targets.values().filter(|target| target.is_reserving()).map(|target| target.container());
         let coming = bids.chain(self.standby_for.iter().copied()).flat_map(|leader| self.group_members(&leader));
-        let all: BTreeSet<ContainerId> = coming.chain(self.owned.iter().copied()).collect();
-        let starting =
-            self.guests.starting.iter().filter(|(id, (start, _))| start.strong_count() > 0 && !all.contains(id));
-        let starting = starting.map(|(_, (_, charged))| *charged);
-        let charged = all.iter().filter(|id| !is_replaced(id)).filter_map(|id| self.charged(id)).chain(starting);
-        charged.filter(|(its, _)| *its == operator).fold(Budget::default(), |sum, (_, charge)| sum.plus(charge))
+        let known = coming.chain(self.owned.iter().copied()).filter_map(|id| Some((id, self.charged(&id)?)));
+        let starting = self.guests.starting.iter().filter(|(start, ..)| start.strong_count() > 0);
+        let mut charges = BTreeMap::<_, Budget>::new();
+        for (id, (its, charge)) in known.chain(starting.map(|(_, id, charged)| (*id, *charged))) {
+            if its == operator && !is_replaced(&id) {
+                charges.insert(id, charge.max(charges.get(&id).copied().unwrap_or_default()));
+            }
+        }
+        charges.into_values().fold(Budget::default(), Budget::plus)
     }
 
     fn charged(&self, container: &ContainerId) -> Option<Charged> {
@@ -138,12 +176,15 @@ impl Site {
             _ => self.operator_of(home.as_ref().map_or(owner, |home| &home.site)),
         };
         match attributes.get::<DefinedBy>() {
-            Some(by) if by.site != self.config.me && !self.guests.hosting.is_other(operator) => by.operator,
+            Some(by) if by.site != self.config.me && !self.guests.hosting.is_other(operator) => {
+                self.guests.hosting.operator_of(by.site, by.operator)
+            }
             _ => operator,
         }
     }
 
     fn operator_of(&self, site: &SiteId) -> Option<OperatorId> {
-        if *site == self.config.me { self.guests.hosting.operator } else { self.identities.get(site)?.operator }
+        let (hosting, mandate) = (&self.guests.hosting, self.identities.get(site).and_then(|its| its.operator));
+        if *site == self.config.me { hosting.operator } else { hosting.operator_of(*site, mandate) }
     }
 }

@@ -79,6 +79,45 @@ fn a_second_operator_gets_only_what_the_first_has_agreed_to() -> Result<()> {
     Ok(())
 }
 
+#[test]
+fn a_standby_takes_over_only_within_the_budget() -> Result<()> {
+    let (lab, settings) = (Lab::up(4, &[])?, Settings::default());
+    let mut mesh = Mesh::up(Node::in_lab(&lab.site(HOST)), &settings)?;
+    mesh.join(Node::in_lab(&lab.site(GUEST)), &["--independent"], &settings)?;
+    for site in [3, 4] {
+        mesh.join(Node::in_lab(&lab.site(site)), &[], &settings)?;
+    }
+    let (lab, host, guest) = (Resolvers::install(&mesh)?, mesh.node(HOST), mesh.node(GUEST));
+    mesh.until("the host's three sites validate", LONG, |mesh| {
+        ensure!(mesh.agree(&mesh.nodes)?.validators >= 3, "there are fewer validators");
+        Ok(())
+    })?;
+    let allow =
+        |memory| say(host, &format!("hosting allow s2 --containers 2 --cpus 1 --memory {memory} --with-memory"));
+    allow("48m")?;
+    for name in ["small", "grown"] {
+        lab.deploy(GUEST, "musl", &format!("--name {name} --sites s1,s2 --on-site-loss resume"))?;
+        mesh.fresh_standby(guest, name)?;
+    }
+    say(guest, "update grown --memory 64m")?;
+    mesh.until("the guest learns that its standby is not ready", LONG, |_| {
+        let line = guest.line("grown")?.to_string();
+        line.contains("no room for more memory").then_some(()).context(line)
+    })?;
+    mesh.fresh_standby(guest, "small")?;
+
+    guest.power_off()?;
+    mesh.taken_over(host, "small")?;
+    mesh.until("the other takeover has failed", LONG, |_| {
+        let line = host.line("grown")?;
+        ensure!(line["local"] == true && line.to_string().contains("no room for more memory"), "{line}");
+        Ok(())
+    })?;
+    ensure!(inspect::containers(host.site(), "running")?.len() == 1, "the host runs more than the budget allows");
+    allow("80m")?;
+    mesh.taken_over(host, "grown").map(drop)
+}
+
 /// Defines a fleet of the guest with a member at the host, expects that the host refuses it for this cause, and removes it.
 fn fleet_is_blocked(mesh: &Mesh, cause: &str) -> Result<()> {
     let (host, guest) = (mesh.node(HOST), mesh.node(GUEST));

@@ -186,7 +186,7 @@ impl Admission {
             ));
         }
         let verifies_checkpoint =
-            source.is_some_and(|site| *site != self.me && self.hosting.verifies(self.state.operator_of(site)));
+            source.is_some_and(|site| *site != self.me && self.hosting.verifies(self.operator_of(site)));
         self.pass(Request { verifies_checkpoint, ..self.request(way)? }, deploy)
     }
 
@@ -199,8 +199,13 @@ impl Admission {
             return Err("its setting `restore_from` does not list the source".to_owned());
         }
         // A lost site may be revoked before its standby has taken over. Its checkpoint is then verified like a stranger's.
-        let operator = self.state.operator_of(site).or_else(|| Some(self.state.revoked_mandate(site)?.author));
-        self.hosting.check_memory(operator, is_asleep).map_err(|why| why.to_string())
+        let (present, revoked) = (self.operator_of(site), self.state.revoked_mandate(site).map(|its| its.author));
+        let checked = self.hosting.check_memory(revoked.or(present), is_asleep);
+        checked.and_then(|()| self.hosting.check_verifier(present, is_asleep)).map_err(|why| why.to_string())
+    }
+
+    fn operator_of(&self, site: &SiteId) -> Option<OperatorId> {
+        self.hosting.operator_of(*site, self.state.operator_of(site))
     }
 
     fn lan_address(&self, container: &ContainerId) -> Option<std::net::Ipv4Addr> {

@@ -331,6 +331,7 @@ impl Protector {
         let (_turn, store) = (self.stores.seize(container).await, self.path(STANDBY, container));
         let author = standby::statement(&store).map(|statement| statement.author);
         let up = async {
+            self.check_budget(container).await.map_err(Setback::certain)?;
             let unpacked = spawn_blocking(move || Unpacked::open_group(&store)).await.map_err(Setback::certain)?;
             let checkpoint = unpacked.map_err(Setback::certain)?.with_followers(&members[1..]);
             let checkpoint = Arc::new(checkpoint.ok_or_else(|| Setback::certain(LACKS_MEMBER))?);

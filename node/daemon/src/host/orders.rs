@@ -120,7 +120,7 @@ fn terms_with(core: &LoopCore, target: &SiteId, task: &Task) -> Terms {
         && !state.offer_attributes(&task.offer).is_some_and(|its| its.offer.has::<Returning>());
     let is_forced = core.context.config.force_moves || is_manual && core.forced.contains(&task.container);
     let mut terms = core.context.terms.common(terms::announced(&announced)).forced(is_forced);
-    let is_of_other = state.operator_of(target) != state.operator_of(&core.context.me);
+    let is_of_other = !state.are_of_one_operator(target, &core.context.me);
     terms.is_verified = *target != core.context.me && terms::verifies(&announced, is_of_other);
     terms.has_gpu_state = way == Some(MoveWay::Driver);
     terms

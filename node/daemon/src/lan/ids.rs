@@ -124,7 +124,7 @@ impl Ids {
         }
         let lans = lans_of(&state);
         // Another operator's site could declare an id from anywhere, to drive this one off its LAN.
-        let is_up = |site: &SiteId| context.net.is_reachable(site) && state.operator_of(site) == context.own_operator();
+        let is_up = |site: &SiteId| context.net.is_reachable(site) && context.shares_operator_with(&state, site);
         let up = lans.values().flat_map(|lan| &lan.sites).copied().filter(is_up).collect();
         self.call_rolls(&lans, up).await.map_err(|error| ApiProblem::failed(&error))?;
         let is_witness = |site: &SiteId| self.witnesses.contains(site) && is_up(site);

@@ -27,7 +27,7 @@ impl Snapshot {
                 problems.push(Problem {
                     problem: format!("{name} is at {site}, although {exclusion}"),
                     remedy: Some(format!(
-                        "`godwit migrate {name}` moves it, and `godwit update` changes its constraints"
+                        "`godwit migrate {name}` moves it, if need be with `--restart`, and `godwit update` changes its constraints"
                     )),
                 });
             }

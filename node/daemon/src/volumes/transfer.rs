@@ -120,7 +120,7 @@ pub(super) fn check_target(state: &State, target: &SiteId, kept: &KeptVolume) ->
         let remedy = format!("see `godwit volume list`, and run `godwit volume choose {name} --site SITE`");
         return Err(conflict(format!("the target has a volume `{name}` too"), remedy));
     }
-    if state.operator_of(target) == state.operator_of(&kept.entry.site) || is_proved && is_home(state, target, kept) {
+    if state.are_of_one_operator(target, &kept.entry.site) || is_proved && is_home(state, target, kept) {
         return Ok(());
     }
     let remedy = format!("copy it with `godwit volume export {name}` and `godwit volume import`");

@@ -63,12 +63,50 @@ fn offers_at_the_same_time_share_one_budget() {
 }
 
 #[test]
-fn a_site_that_has_lost_its_mandate_takes_and_trusts_no_operator() {
-    let mut mesh = mesh_with(None, false, Kind::Stateless);
-    let hosting = Hosting { is_by_agreement: true, verification: Verification::Others, ..Hosting::default() };
-    assert!(hosting.verifies(Some(operator(GUEST))) && !hosting.verifies(None));
-    mesh.sites[1].set_hosting(hosting);
-    assert_eq!(moved(mesh), 0);
+fn a_site_without_a_mandate_takes_and_trusts_only_itself() {
+    let mut hosting = Hosting {
+        is_by_agreement: true,
+        has_operators: true,
+        verification: Verification::Others,
+        ..Hosting::default()
+    };
+    hosting.operator = hosting.operator_of(site(1), None);
+    let of = |n| Attributes::default().with(&Home { site: site(n), mandate: None, tenant: None });
+    for mandate in [Some(operator(GUEST)), None] {
+        assert!(hosting.verifies(hosting.operator_of(site(0), mandate)));
+        let mut mesh = Mesh::under(5, &[], &[edge(0); 2]);
+        mesh.sites[1].set_hosting(hosting.clone());
+        (0..3).for_each(|_| mesh.deploy_as(0, Kind::Stateless, if mandate.is_some() { of_guest() } else { of(0) }));
+        assert!(mesh.sites[1].begin_start(id(7), &of(1), &register(7).profile).is_ok());
+        assert_eq!(moved(mesh), 0, "{mandate:?}");
+    }
+}
+
+#[test]
+fn as_many_standbys_stay_able_to_take_over_as_the_budget_has_room_for() {
+    for (budget, expected) in [(Some(AMPLE), 3), (Some(Budget { containers: 2, ..AMPLE }), 2), (None, 0)] {
+        let mut mesh = mesh_with(budget, true, Kind::Stateful);
+        mesh.run(6);
+        mesh.sites[1].keep_room_for([1, 2, 3].map(id).into());
+        let able = (1..=3).filter(|n| mesh.sites[1].check_standby(id(*n), &[]).is_ok());
+        assert_eq!(able.count(), expected, "{budget:?}");
+    }
+}
+
+#[test]
+fn an_update_counts_with_the_larger_of_its_two_limits_while_it_lasts() {
+    let mut mesh = mesh_with(Some(Budget { memory: Bytes(4 << 20), ..AMPLE }), true, Kind::Stateful);
+    for container in 1..=3 {
+        mesh.run(6).migrate(container, None);
+    }
+    mesh.run(6);
+    let mut update = |n, memory| {
+        mesh.sites[1].begin_start(id(n), &of_guest(), &Profile { memory: Bytes(memory), ..register(n).profile })
+    };
+    let updates = [update(1, 2 << 20).unwrap(), update(2, 1).unwrap()];
+    assert_eq!(update(3, 3 << 19), Err(Unwelcome::Budget("memory")));
+    drop(updates);
+    assert!(update(3, 3 << 19).is_ok());
 }
 
 #[test]

@@ -73,7 +73,7 @@ impl Controller {
         };
         let state = context.ledger.borrow().clone();
         let mut entries = state.volumes_kept_in(&state.volume_scopes(Some(&context.home(None))), Some(&copy));
-        let is_own = |site: &SiteId| state.operator_of(site) == context.own_operator();
+        let is_own = |site: &SiteId| context.shares_operator_with(&state, site);
         entries
             .retain(|it| it.is_live() && (matches!(it.origin, VolumeOrigin::Container(..)) || is_own(&it.entry.site)));
         if let Some(lost) = entries.iter().find(|it| state.is_volume_lost(it)) {

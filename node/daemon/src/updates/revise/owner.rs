@@ -102,7 +102,11 @@ impl Commands {
         let (Changes { fields, restarts }, new) =
             (Changes::between(&present, &deploy, image.is_some()), deploy.clone());
         let has = self.event_loop.capacity().await?;
-        self.event_loop.core(move |core| check_room(core, &has, &container, &present, &new, restarts)).await??;
+        let reserve = move |core: &mut LoopCore| {
+            check_room(core, &has, &container, &present, &new, restarts)?;
+            reserve_budget(core, container, &present, &new)
+        };
+        let _reserved = self.event_loop.core(reserve).await??;
         let substitute =
             order.trial.start_first.then(|| self.substitute_for(&state, container, &deploy)).transpose()?;
         let Some(signed) = order.signed.clone() else {
@@ -266,6 +270,20 @@ pub(super) fn rolled_back(mut revised: Revised, Failure { reason, detail, log, u
     Revised { outcome: RevisionOutcome::RolledBack, reason, log, ..revised }
 }
 
+/// Counts a revision's changed limits against its operator's budget, for as long as the result is kept.
+fn reserve_budget(
+    core: &mut LoopCore,
+    id: ContainerId,
+    old: &Deploy,
+    new: &Deploy,
+) -> Result<Option<std::sync::Arc<()>>, ApiProblem> {
+    let [before, after] = [old, new].map(|it| split(it.clone(), Assigned::placeholder()).1.profile);
+    if (before.cpu, before.memory, before.gpu) == (after.cpu, after.memory, after.gpu) {
+        return Ok(None);
+    }
+    core.site.begin_start(id, core.ledger.state().container_attributes(&id), &after).map(Some).map_err(unwelcome)
+}
+
 /// Refuses a memory limit that would kill the running process, and more for another operator's container than this site has free.
 fn check_room(
     core: &LoopCore,
@@ -282,12 +300,6 @@ fn check_room(
             format!("the container uses {} MiB, more than the new limit", used >> 20),
         )
         .remedy("choose a higher limit, or stop the container first"));
-    }
-    let limit = |it: &Deploy| split(it.clone(), Assigned::placeholder()).1.profile;
-    let (before, after) = (limit(old), limit(new));
-    if (before.cpu, before.memory, before.gpu) != (after.cpu, after.memory, after.gpu) {
-        let revised = (core.ledger.state().container_attributes(id), &after);
-        core.site.check_guest(revised, |other| other == id).map_err(unwelcome)?;
     }
     let is_own = core.ledger.state().home(id).is_some_and(|home| core.context.has_operator_of(&home));
     let [(old_cpu, old_memory), (cpu, memory)] = [old, new]

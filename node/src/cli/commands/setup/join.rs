@@ -79,6 +79,7 @@ pub async fn join(args: &JoinArgs, config: Option<&Path>, out: Out) -> Result<()
     let welcome = apply(&signed, &secret, &application.into_signed(), out).await?;
     if independent && role != Role::Observer {
         files.create_operator_key(out)?;
+        out.remark("note: containers move between this site and other operators' only by an agreement: see `godwit hosting --help`");
     }
     install(&mut files, invitation, &welcome, !independent && role != Role::Observer)?;
     if !independent && role != Role::Observer && welcome.mandate.is_none() {
