@@ -86,7 +86,8 @@ pub const AWAITED: &str = "entering.json";
 #[doc(hidden)]
 pub const DETACHED: &str = "detached";
 
-/// A file that exists in the handoff directory if the images must pass the [verifier].
+/// A file that exists in the handoff directory if the images must pass the [verifier]. The site leaves it empty, and the runtime confirms by
+/// writing to it: a runtime of an earlier release would ignore it.
 #[doc(hidden)]
 pub const VERIFY: &str = "verify";
 

@@ -228,6 +228,8 @@ impl Guard {
         let unseen = |error| Error::Io("describe the container's holder process", error);
         let given = external.iter().map(|(_, path)| path.into()).chain([root.to_owned()]).collect();
         let volumes = volumes(spec).map(|all| folder(&handoff.join(MOUNTS), &all));
+        fs::write(handoff.join(VERIFY), "confirmed")
+            .map_err(|error| Error::Io("confirm that the images will be verified", error))?;
         let jail = Jail::build(&handoff.join(JAIL), criu, given, volumes);
         Ok(Self {
             fresh: verifier::describe_holder(holder, spec, root, external).map_err(unseen)?,

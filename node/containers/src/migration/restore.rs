@@ -163,6 +163,12 @@ impl PendingRestore {
             let command = SiteCommand::Expect { stdio: stdio.clone(), work: self.work_dir.work(), lazy: true };
             ask(&mut link, &command, scaled(PREPARING))?;
         }
+        if fs::metadata(self.work_dir.verify()).is_ok_and(|request| request.len() == 0)
+            && matches!(&*link, Some((_, RuntimeStatus::Ready { .. })))
+        {
+            let reason = "it cannot verify a checkpoint: register this release's `godwit-runtime` with the engine";
+            return Err(ErrorKind::Runtime { reason: reason.into() });
+        }
         match &*link {
             // The guard is there before CRIU looks for it.
             Some((_, RuntimeStatus::Ready { .. })) => self.start_guard(),
@@ -603,6 +609,18 @@ mod tests {
         while pages::guard_at(&arrival.work_dir.guard()).is_none() {
             std::thread::sleep(SOON);
         }
+    }
+
+    #[test]
+    fn a_runtime_that_ignores_the_request_to_verify_gets_no_images() {
+        let run = tempfile::tempdir().unwrap();
+        let work_dir = WorkDir::of(run.path(), ContainerId([1; 16]));
+        let arrival = PendingRestore::open(work_dir.clone()).unwrap();
+        fs::write(work_dir.verify(), "").unwrap();
+        let mut runtime = Link::call(&work_dir.root().join(SOCKET), None).unwrap();
+        runtime.say(&RuntimeStatus::Ready { holder: 1 }).unwrap();
+        let refused = arrival.expect(&Default::default()).unwrap_err().to_string();
+        assert!(refused.contains("cannot verify"), "{refused}");
     }
 
     #[test]
