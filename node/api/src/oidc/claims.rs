@@ -52,7 +52,7 @@ impl Claims {
     fn for_grant(&self, name: &str) -> Option<&Value> {
         match name {
             "email" if !self.has("email_verified", "true") => None,
-            TRUSTED_EMAIL => self.get(name).or_else(|| self.get("email")),
+            TRUSTED_EMAIL => self.get("email"),
             _ => self.get(name),
         }
     }
@@ -89,6 +89,10 @@ impl Claims {
         let has_pair = ["email", "email_verified"].iter().all(|name| of_token.all.contains_key(*name));
         if has_pair && !self.all.contains_key("email_verified") {
             self.all.remove("email");
+        }
+        // Nor does that of an answer without an address.
+        if !self.all.contains_key("email") {
+            self.all.remove("email_verified");
         }
         of_token.all.retain(|name, _| name == "sub" || !self.all.contains_key(name));
         self.all.extend(of_token.all.clone());
@@ -210,7 +214,7 @@ mod tests {
             ("email", json!({ "email": "a@b", "email_verified": false }), "marked as unverified"),
             ("email", json!({ "email_verified": true }), "`email` is absent"),
             ("trusted_email", json!({ "email": "a@b" }), "granted"),
-            ("trusted_email", json!({ "email": "c@b" }), "give no role"),
+            ("trusted_email", json!({ "email": "c@b", "trusted_email": "a@b" }), "give no role"),
             ("trusted_email", json!({ "email": "a@b", "email_verified": false }), "marked as unverified"),
         ] {
             let said = verdict(claim, "a@b", claims(all));
@@ -225,6 +229,8 @@ mod tests {
             let merged = claims(json!({ "email": "a@b" })).merge(&mut of_token);
             assert!(merged.has("email", "own@b") && !merged.has("email", "a@b"));
         }
+        let mut unverified = claims(json!({ "email": "a@b", "email_verified": false }));
+        assert!(!claims(json!({ "email_verified": true })).merge(&mut unverified).has("email", "a@b"));
     }
 
     #[test]

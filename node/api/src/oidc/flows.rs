@@ -122,7 +122,8 @@ impl Provider {
 
     pub async fn begin(&self, redirect_uri: String) -> Result<OidcBegun, ApiProblem> {
         let known = self.discover(ASK_AGAIN).await?;
-        if self.doubts_groups_scope(&known) {
+        // The provider's redirect repeats the caller's query, which could pass for a refusal of the scope.
+        if self.doubts_groups_scope(&known) && !redirect_uri.contains('?') {
             let trial = reqwest::Url::parse(&self.authorization(&known, &redirect_uri)?.url).map_err(unavailable)?;
             self.test_groups_scope(&known, trial).await;
         }
