@@ -96,7 +96,10 @@ fn a_target_that_restarts_without_a_quorum_goes_on_fetching_pages() -> Result<()
     mesh.node(2).kill().and_then(|()| mesh.node(2).start())?;
     mesh.until("the container has all its pages", LONG, |_| handoff.workload.check(&handoff.before))?;
     mesh.node(3).start()?;
-    handoff.ends_at("s2")
+    handoff.ends_at("s2")?;
+    let timeline = mesh.node(2).show(&["timeline", &handoff.offer])?;
+    ensure!(timeline.contains("the target has restarted"), "its figures pass for the whole move's: {timeline}");
+    Ok(())
 }
 
 #[test]

@@ -273,7 +273,10 @@ impl History {
                 entry.state = OfferState::Done;
                 entry.done = Some(*done);
                 let (restore, fill) = (done.spans.restore_ms, done.spans.fill_ms);
-                let detail = format!("{} transferred, restore {restore}, post-copy {fill}", done.bytes);
+                let mut detail = format!("{} transferred, restore {restore}, post-copy {fill}", done.bytes);
+                if done.spans.prepare_ms == Millis(0) && done.spans.total_ms > Millis(0) {
+                    detail += "; the target has restarted, and its downtime and other figures count only from then";
+                }
                 entry.push("done", time, entry.winner(entry.attempt), detail);
             }),
             Event::Ended { offer, reason } => self.at(*offer, |entry| {
