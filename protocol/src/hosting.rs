@@ -80,15 +80,15 @@ impl Budget {
         }
     }
 
-    /// The first part of this use that exceeds a bound.
-    pub(crate) fn excess(&self, most: &Self) -> Option<&'static str> {
+    /// Returns this use if it is within a bound, and otherwise names the first part that is not.
+    pub(crate) fn check(self, most: &Self) -> Result<Self, Unwelcome> {
         let parts = [
             ("containers", self.containers > most.containers),
             ("CPU", self.cpu > most.cpu),
             ("memory", self.memory > most.memory),
             ("GPUs", self.gpus > most.gpus),
         ];
-        parts.into_iter().find_map(|(part, exceeds)| exceeds.then_some(part))
+        parts.into_iter().find(|(_, exceeds)| *exceeds).map_or(Ok(self), |(part, _)| Err(Unwelcome::Budget(part)))
     }
 }
 

@@ -52,6 +52,7 @@ fn all_are_refused<'a>(forgeries: impl Iterator<Item = &'a Forgery>) -> Result<(
     }
     // The honest checkpoint passes, so each refusal was for its one field.
     mesh.moves("cases", "s1", "s2")?;
+    ensure!(crate::early::was_early(&mesh, "cases")?, "the refusals were not those of early handoffs");
     at_work(&mesh, &[&writer])?;
     writer.finish().map(drop)
 }

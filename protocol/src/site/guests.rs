@@ -69,27 +69,24 @@ impl Site {
         Ok(start)
     }
 
-    /// Checks that a container or group may come up from this site's copy. `recovering` are those that the site is taking over.
+    /// The containers and groups that may not come up from this site's copies. `recovering` are those that the site is taking over.
     ///
-    /// An update or a new agreement can leave more copies here than the budget has room for. The smallest ones then get that room.
-    ///
-    /// # Errors
-    /// As [`Self::check_guest`].
-    pub fn check_standby(&self, leader: ContainerId, recovering: &[ContainerId]) -> Result<(), Unwelcome> {
-        self.check_group(leader, |_| false).or_else(|_| {
-            let mut left_out: BTreeSet<_> = self.standby_for.iter().chain(recovering).copied().collect();
-            let size = |id: &ContainerId| {
-                let sum = self.demands(*id).into_values().fold(Budget::default(), Budget::plus);
-                (sum.gpus, sum.memory, sum.cpu, *id)
-            };
-            let own = size(&leader);
-            for (.., other) in left_out.iter().map(size).filter(|its| *its < own).collect::<BTreeSet<_>>() {
-                if self.check_group(other, |id| left_out.contains(id)).is_ok() {
-                    left_out.remove(&other);
-                }
-            }
-            self.check_group(leader, |id| left_out.contains(id))
-        })
+    /// An update or a changed agreement can leave more copies here than a budget has room for. Takeovers get that room first, and then
+    /// the smallest copies.
+    #[must_use]
+    pub fn unwelcome_standbys(&self, recovering: &BTreeSet<ContainerId>) -> BTreeMap<ContainerId, Unwelcome> {
+        let waiting = &self.standby_for | recovering;
+        let demands = |id: &ContainerId| self.demands(*id).into_iter().zip(core::iter::repeat(*id));
+        let mut queue: Vec<_> = waiting.iter().flat_map(demands).collect();
+        queue.sort_by_key(|((_, its), id)| (!recovering.contains(id), its.gpus, its.memory, its.cpu));
+        let mut used = BTreeMap::new();
+        let mut admit = |(operator, demand): Charged| {
+            let Some(most) = self.guests.hosting.budget(operator)? else { return Ok(()) };
+            let settled = || self.used_except(operator, |id| waiting.contains(&self.leader(id)));
+            let used: &mut Budget = used.entry(operator).or_insert_with(settled);
+            used.plus(demand).check(&most).map(|sum| *used = sum)
+        };
+        queue.into_iter().filter_map(|(charged, id)| Some((id, admit(charged).err()?))).collect()
     }
 }
 
@@ -99,16 +96,12 @@ impl Site {
         let (leader, files) = (open.body.container, self.offered_files(open));
         let is_asleep = files.is_some_and(|files| files.is_asleep);
         let has_memory = is_asleep || files.is_none() && self.is_stateful(&leader) && !open.body.needs.is_for_files();
-        let verdict = self.check_group(leader, |_| false);
+        let is_its = |id: &ContainerId| self.leader(id) == leader;
+        let verdict =
+            self.demands(leader).into_iter().try_for_each(|(operator, sum)| self.check_budget(operator, sum, is_its));
         let check_memory = || self.guests.hosting.check_memory(self.operator_of(&open.source), is_asleep);
         let verdict = verdict.and_then(|()| if has_memory { check_memory() } else { Ok(()) });
         verdict.map_err(|why| Reason::Failed(Text::clipped(&why.to_string())))
-    }
-
-    /// Checks that a container or group fits its budget, beside all others but the groups whose leader `is_left_out`.
-    fn check_group(&self, leader: ContainerId, is_left_out: impl Fn(&ContainerId) -> bool) -> Result<(), Unwelcome> {
-        let is_replaced = |id: &ContainerId| self.leader(id) == leader || is_left_out(&self.leader(id));
-        self.demands(leader).into_iter().try_for_each(|(operator, sum)| self.check_budget(operator, sum, is_replaced))
     }
 
     /// What a container or group counts for, by operator.
@@ -127,10 +120,7 @@ impl Site {
         is_replaced: impl Fn(&ContainerId) -> bool,
     ) -> Result<(), Unwelcome> {
         let Some(most) = self.guests.hosting.budget(operator)? else { return Ok(()) };
-        self.used_except(operator, is_replaced)
-            .plus(demand)
-            .excess(&most)
-            .map_or(Ok(()), |part| Err(Unwelcome::Budget(part)))
+        self.used_except(operator, is_replaced).plus(demand).check(&most).map(drop)
     }
 
     /// Counts the containers that are here, that this site has bid on or stands by for, and that it is starting.
@@ -175,9 +165,10 @@ impl Site {
             Some(Home { mandate: Some(mandate), site, .. }) if *site != self.config.me => Some(mandate.author),
             _ => self.operator_of(home.as_ref().map_or(owner, |home| &home.site)),
         };
+        let hosting = &self.guests.hosting;
         match attributes.get::<DefinedBy>() {
-            Some(by) if by.site != self.config.me && !self.guests.hosting.is_other(operator) => {
-                self.guests.hosting.operator_of(by.site, by.operator)
+            Some(by) if hosting.is_other(self.operator_of(&by.site)) && !hosting.is_other(operator) => {
+                hosting.operator_of(by.site, by.operator)
             }
             _ => operator,
         }

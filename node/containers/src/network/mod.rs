@@ -315,9 +315,10 @@ impl Routes {
         let next_hop = next_hop();
         let is_away = matches!(next_hop, NextHop::Via(_) | NextHop::Tunnel);
         // The route for marked packets comes first and goes last: without it they would take the direct route.
-        if let Some(device) = self.tunnel.filter(|_| is_away) {
-            reply_routing::add_route(&self.handle, address, device).await.map_err(|error| failed(error.to_string()))?;
-        }
+        let marked = match self.tunnel.filter(|_| is_away) {
+            Some(device) => reply_routing::add_route(&self.handle, address, device).await,
+            None => Ok(()),
+        };
         let set = match next_hop {
             NextHop::Here => self.remove(host_route(address, METRIC_PERSISTENT)).await,
             NextHop::Via(site) => {
@@ -336,7 +337,7 @@ impl Routes {
             }
             _ => self.remove(host_route(address, METRIC_DEVICE)).await,
         };
-        passing.map_err(|error| failed(error.to_string()))?;
+        passing.and(marked).map_err(|error| failed(error.to_string()))?;
         if self.tunnel.is_some() && !is_away {
             reply_routing::remove_route(&self.handle, address).await.map_err(|error| failed(error.to_string()))?;
         }

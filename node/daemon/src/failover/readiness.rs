@@ -26,7 +26,6 @@ use godwit_pack::{Head, Store};
 use godwit_protocol::attributes::{Attributes, Tag};
 use godwit_protocol::bounded::List;
 use godwit_protocol::container::Image;
-use godwit_protocol::hosting::Unwelcome;
 use godwit_protocol::{Bytes, ContainerId, ImageId};
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
@@ -227,25 +226,6 @@ impl Protector {
         is_ready
     }
 
-    /// Checks that a container still fits its operator's budget here. Its limits and the agreement may have changed since the bid.
-    pub(super) async fn check_budget(&self, container: ContainerId) -> Result<(), String> {
-        let check = self.event_loop.core(move |core| {
-            let state = core.ledger.state();
-            let owned = state.protected_of(&core.context.me).map(|(id, ..)| id);
-            let recovering: Vec<_> = owned.filter(|id| state.recovery(id).is_some()).collect();
-            match core.site.check_standby(container, &recovering) {
-                // Only one of the two sites may have accepted a new operator key yet.
-                Err(Unwelcome::NoAgreement)
-                    if state.home(&container).is_some_and(|home| core.context.has_operator_of(&home)) =>
-                {
-                    Ok(())
-                }
-                verdict => verdict,
-            }
-        });
-        check.await.map_err(|problem| problem.error)?.map_err(|why| why.to_string())
-    }
-
     /// Keeps the members' images, and reserves their ports and disk space. A store without a checkpoint needs only the images.
     /// `images` are those of the present session, if there is one.
     async fn secure(
@@ -255,7 +235,6 @@ impl Protector {
         footprint: Option<Footprint>,
     ) -> Result<(), String> {
         self.note_memory(container, footprint.as_ref().map_or(0, |its| its.memory_bytes));
-        self.check_budget(container).await?;
         let Some(Footprint { mut specs, files_bytes, images_bytes, .. }) = footprint else {
             for held in images {
                 self.hold_image(held).await?;

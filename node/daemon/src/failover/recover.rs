@@ -31,6 +31,7 @@ use tracing::{info, warn};
 
 use super::readiness::LACKS_MEMBER;
 use super::revisions::restoration;
+use super::status::unwelcome_standbys;
 use super::{FailoverHost, Protector, home_spec, standby};
 use crate::activity::{Activity, Request, StartCause};
 use crate::admission::Way;
@@ -331,7 +332,10 @@ impl Protector {
         let (_turn, store) = (self.stores.seize(container).await, self.path(STANDBY, container));
         let author = standby::statement(&store).map(|statement| statement.author);
         let up = async {
-            self.check_budget(container).await.map_err(Setback::certain)?;
+            let unwelcome = self.event_loop.core(move |core| unwelcome_standbys(core).remove(&container)).await;
+            if let Some(why) = unwelcome.map_err(|problem| Setback::certain(problem.error))? {
+                return Err(Setback::certain(why));
+            }
             let unpacked = spawn_blocking(move || Unpacked::open_group(&store)).await.map_err(Setback::certain)?;
             let checkpoint = unpacked.map_err(Setback::certain)?.with_followers(&members[1..]);
             let checkpoint = Arc::new(checkpoint.ok_or_else(|| Setback::certain(LACKS_MEMBER))?);

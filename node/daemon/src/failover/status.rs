@@ -7,6 +7,8 @@ use godwit_ledger::failover::StandbyDoubt;
 use godwit_ledger::refusal::Refusal;
 use godwit_oci::fence::Deadline;
 use godwit_protocol::bounded::{List, Text};
+use godwit_protocol::hosting::Unwelcome;
+use godwit_protocol::operator::Home;
 use godwit_protocol::protection::{Checkpoint, Recovery};
 use godwit_protocol::{ContainerId, Signed};
 
@@ -48,6 +50,7 @@ impl FailoverHost {
         let unready = self.unready.iter().filter(|(id, _)| !core.owns(id));
         faults.extend(unready.map(|(id, why)| (*id, why.clone())));
         faults.extend(unfit_standbys(core));
+        faults.extend(unwelcome_standbys(core).into_iter().map(|(id, why)| (id, why.to_string())));
         // The pauses come first, because the list is bounded.
         let paused = self.paused(core);
         let others = faults.iter().filter(|(id, _)| !paused.contains(id)).map(|(id, why)| (id, why.as_str()));
@@ -86,6 +89,18 @@ impl FailoverHost {
         }
         core.context.metrics.standby_copies.set(self.reported_copies(core).len().try_into().unwrap_or(i64::MAX));
     }
+}
+
+/// The copies here that their operator's budget does not let come up: limits and agreements may have changed since the bid.
+pub(super) fn unwelcome_standbys(core: &LoopCore) -> BTreeMap<ContainerId, Unwelcome> {
+    let (state, context) = (core.ledger.state(), &core.context);
+    let owned = state.protected_of(&context.me).map(|(id, ..)| id);
+    let mut unwelcome = core.site.unwelcome_standbys(&owned.filter(|id| state.recovery(id).is_some()).collect());
+    // The bid has judged an operator's own container. A mandate that has been lost or replaced since must not keep it down.
+    let is_strangers =
+        |home: Home| home.mandate.is_some() && context.own_operator().is_some() && !context.has_operator_of(&home);
+    unwelcome.retain(|id, why| *why != Unwelcome::NoAgreement || state.home(id).is_some_and(is_strangers));
+    unwelcome
 }
 
 /// The local containers whose copy is at a site that could not resume it, each with the cause.

@@ -3,7 +3,7 @@
 use super::mesh::{Mesh, edge};
 use super::*;
 use crate::constraints::SiteIdentity;
-use crate::hosting::{Agreement, Budget, Hosting, Unwelcome, Verification};
+use crate::hosting::{Agreement, Budget, DefinedBy, Hosting, Unwelcome, Verification};
 use crate::id::OperatorId;
 use crate::operator::{Home, Mandate};
 
@@ -83,13 +83,27 @@ fn a_site_without_a_mandate_takes_and_trusts_only_itself() {
 }
 
 #[test]
-fn as_many_standbys_stay_able_to_take_over_as_the_budget_has_room_for() {
-    for (budget, expected) in [(Some(AMPLE), 3), (Some(Budget { containers: 2, ..AMPLE }), 2), (None, 0)] {
+fn takeovers_and_then_standbys_get_the_room_that_the_budget_has() {
+    let of = |containers| Some(Budget { containers, ..AMPLE });
+    for (budget, expected) in [(of(3), &[][..]), (of(2), &[2]), (of(1), &[1, 2]), (None, &[1, 2, 3])] {
         let mut mesh = mesh_with(budget, true, Kind::Stateful);
         mesh.run(6);
-        mesh.sites[1].keep_room_for([1, 2, 3].map(id).into());
-        let able = (1..=3).filter(|n| mesh.sites[1].check_standby(id(*n), &[]).is_ok());
-        assert_eq!(able.count(), expected, "{budget:?}");
+        mesh.sites[1].keep_room_for([1, 2].map(id).into());
+        let unwelcome = mesh.sites[1].unwelcome_standbys(&[id(3)].into());
+        assert!(unwelcome.into_keys().eq(expected.iter().map(|n| id(*n))), "{budget:?}");
+    }
+}
+
+#[test]
+fn a_service_that_the_hosts_own_site_has_defined_under_a_former_key_needs_no_agreement() {
+    let mut mesh = mesh_with(None, false, Kind::Stateful);
+    mesh.sites[1].recover_identities(
+        [(site(0), SiteIdentity { operator: Some(operator(HOST)), labels: List::default() })].into(),
+    );
+    let home = Attributes::default().with(&Home { site: site(1), mandate: None, tenant: None });
+    for (definer, is_own) in [(0, true), (2, false)] {
+        let attributes = home.clone().with(&DefinedBy { site: site(definer), operator: Some(operator(9)) });
+        assert_eq!(mesh.sites[1].check_guest((&attributes, &register(7).profile), |_| false).is_ok(), is_own);
     }
 }
 
