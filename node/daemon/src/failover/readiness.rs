@@ -22,6 +22,7 @@ use godwit_containers::migration::saved::Unpacked;
 use godwit_containers::traits::ImageOps;
 use godwit_containers::traits::ProtectionOps;
 use godwit_containers::{Port, Spec};
+use godwit_ledger::state::State;
 use godwit_pack::{Head, Store};
 use godwit_protocol::attributes::{Attributes, Tag};
 use godwit_protocol::bounded::List;
@@ -81,6 +82,11 @@ impl Readiness {
     fn room(&self) -> MutexGuard<'_, BTreeMap<ContainerId, u64>> {
         self.room.lock()
     }
+}
+
+/// The needs that a container's last standby auction has named.
+fn needs_in(state: &State, container: &ContainerId) -> StandbyNeeds {
+    state.succession(container).and_then(|its| its.standby_needs.get()).unwrap_or_default()
 }
 
 fn cause(error: godwit_containers::Error) -> String {
@@ -168,9 +174,8 @@ impl Protector {
     /// Has the site count the memory of a container's checkpoint, or that of its last auction if that is more.
     fn note_memory(&self, container: ContainerId, saved_bytes: u64) {
         self.event_loop.tell(move |_, core| {
-            let needs =
-                core.ledger.state().succession(&container).and_then(|its| its.standby_needs.get::<StandbyNeeds>());
-            core.site.note_standby_memory(container, needs.unwrap_or_default().memory.max(Bytes(saved_bytes)));
+            let needs = needs_in(core.ledger.state(), &container);
+            core.site.note_standby_memory(container, needs.memory.max(Bytes(saved_bytes)));
         });
     }
 
@@ -226,7 +231,7 @@ impl Protector {
         is_ready
     }
 
-    /// Keeps the members' images, and reserves their ports and disk space. A store without a checkpoint needs only the images.
+    /// Keeps the members' images, and reserves their ports and disk space. A store without a checkpoint needs only the images, and room for one.
     /// `images` are those of the present session, if there is one.
     async fn secure(
         &self,
@@ -239,6 +244,9 @@ impl Protector {
             for held in images {
                 self.hold_image(held).await?;
             }
+            // The images may have taken more room than the bid has made.
+            let StandbyNeeds { files, memory, .. } = needs_in(&self.context.ledger.borrow(), &container);
+            self.context.disk.collect_if_it_suffices(files.plus(memory).0.saturating_add(MARGIN)).await;
             return Ok(());
         };
         let owner = self.context.ledger.borrow().container(&container).map(|known| known.owner);
