@@ -41,6 +41,7 @@ impl Commands {
         if deploy.ports.is_empty() && deploy.options.network.any_ports.is_empty() {
             return Ok(());
         }
+        crate::entry::await_closing(&self.context, deploy).await;
         let mut here = self.context.runtime.list().await.map_err(engine)?;
         let is_dnat = |options: &RunOptions| self.context.config.engine.publishes_by_dnat(options);
         // Only Docker lends the ports of a stopped container to another.

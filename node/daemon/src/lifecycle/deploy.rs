@@ -81,6 +81,7 @@ impl Lifecycle {
         origin: Origin,
         further: Attributes,
     ) -> Result<ContainerId, ApiProblem> {
+        crate::entry::await_closing(&self.context, &deploy).await;
         let further = crate::lan::acquire(&self.context, &deploy, &way).await?.iter().fold(further, Attributes::with);
         let (scope, volumes) =
             (State::name_scope(Some(&self.context.home(deploy.tenant.clone()))), lasting_names(&deploy.options));
