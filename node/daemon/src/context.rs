@@ -70,7 +70,6 @@ pub(super) struct SiteContext {
     pub drain: super::drain_book::DrainBook,
     pub claims: Claims,
     pub balancing: Arc<godwit_daemon_routing::balancing::Balancing>,
-    pub open_entries: super::entry::OpenEntries,
     /// Cancelled when the site stops.
     pub stopping: CancellationToken,
     /// The last failure of each container to sleep or wake by itself, with its remedy.

@@ -167,7 +167,6 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
         metrics: metrics.clone(),
         claims: claims.clone(),
         balancing: Arc::default(),
-        open_entries: super::entry::OpenEntries::default(),
         stopping,
     });
     runtime.set_port_owners(LedgerPortOwners {

@@ -3,12 +3,15 @@
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use godwit_protocol::{ContainerId, FleetId};
 use parking_lot::Mutex;
 use rand::seq::SliceRandom;
 use tokio::sync::{Notify, watch};
+
+/// Twice the keeper's longest pause between two rounds.
+const ROUND_MAX: Duration = Duration::from_secs(4);
 
 /// The result of one round of the keeper of entry ports, which the kernel has.
 #[derive(Default)]
@@ -35,6 +38,14 @@ impl Balancing {
         let mut addresses = self.last.borrow().chosen.get(fleet).cloned().unwrap_or_default();
         addresses.shuffle(&mut rand::rng());
         addresses
+    }
+
+    /// Waits until the entry ports follow the block at this height: a container that it has removed may still hold one. The keeper may be
+    /// held up by the engine, so the wait is bounded.
+    pub async fn await_block(&self, height: u64) {
+        let mut rounds = self.last.subscribe();
+        let followed = rounds.wait_for(|round| round.basis.is_none_or(|(its, _)| its >= height));
+        drop(tokio::time::timeout(ROUND_MAX, followed).await);
     }
 
     /// Waits until the kernel follows the present substitutes, and the block at this height.

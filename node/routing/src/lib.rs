@@ -4,6 +4,7 @@
 //! This crate is internal. Its name begins with the daemon's, so that a log filter on the daemon covers it.
 #![allow(missing_docs)] // Many items are public only for the daemon.
 
+pub mod address;
 mod attempts;
 pub mod balancing;
 mod direct;

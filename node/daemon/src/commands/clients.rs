@@ -10,6 +10,7 @@ use godwit_api::caller::Caller;
 use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::operation::{Operation, Target};
 use godwit_api::view::{Enroll, Enrolled, MeshView, OutdatedVehicle, Updated};
+use godwit_daemon_routing::address;
 use godwit_deadline::scaled;
 use godwit_protocol::attributes::Attributes;
 use godwit_protocol::bounded::List;
@@ -19,7 +20,6 @@ use godwit_protocol::{ClientId, ContainerId, Message, SiteId};
 use tokio::time::timeout;
 
 use super::Commands;
-use crate::lifecycle::address;
 use crate::loop_core::LoopCore;
 use crate::problem::{check_client_rules, unknown};
 

@@ -10,6 +10,7 @@ use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::view::{Deploy, DockerContainerView, Port, Transport};
 use godwit_containers::ErrorKind;
 use godwit_containers::traits::LifecycleOps;
+use godwit_daemon_routing::address;
 use godwit_ledger::state::State;
 use godwit_options::{AnyPort, HostAccess, HostNamespace, RunOptions};
 use godwit_protocol::application::Naming;
@@ -17,7 +18,7 @@ use godwit_protocol::bounded::List;
 use godwit_protocol::{ContainerId, Hash};
 
 use super::Commands;
-use crate::lifecycle::{address, group, resources};
+use crate::lifecycle::{group, resources};
 use crate::problem::engine;
 use crate::spec::engine_port;
 
@@ -41,7 +42,7 @@ impl Commands {
         if deploy.ports.is_empty() && deploy.options.network.any_ports.is_empty() {
             return Ok(());
         }
-        crate::entry::await_closing(&self.context, deploy).await;
+        self.context.balancing.await_block(state.height().0).await;
         let mut here = self.context.runtime.list().await.map_err(engine)?;
         let is_dnat = |options: &RunOptions| self.context.config.engine.publishes_by_dnat(options);
         // Only Docker lends the ports of a stopped container to another.

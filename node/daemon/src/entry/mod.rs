@@ -12,7 +12,6 @@ use std::time::{Duration, Instant};
 
 use balance::Balancer;
 use futures::StreamExt;
-use godwit_api::view::Deploy;
 use godwit_config::storage::layout::ENGINE;
 use godwit_containers::Port;
 use godwit_containers::admission::PortRefusal;
@@ -20,12 +19,10 @@ use godwit_containers::containers::{EntryOps, PortRefusals, taken_ports};
 use godwit_containers::network::entry::{self, EntryPort, EntryRules};
 use godwit_containers::traits::LifecycleOps;
 use godwit_daemon_routing::overlay::return_path_notice;
-use godwit_ledger::block::Height;
 use godwit_ledger::state::State;
 use godwit_protocol::bounded::List;
 use godwit_protocol::operator::Home;
 use godwit_protocol::{Address, ContainerId, Epoch};
-use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 use tracing::{debug, warn};
@@ -34,7 +31,6 @@ use super::context::SiteContext;
 use super::ports::{PublishedPort, PublishedPorts};
 use super::remote::Remote;
 use super::snapshot::Snapshots;
-use super::spec::engine_port;
 use super::states::States;
 use super::states::ports::PortStatus;
 use crate::activity::Request;
@@ -51,18 +47,6 @@ const RENOTIFY: Duration = Duration::from_secs(60);
 
 /// The most connections that one round announces: half of a site's queue of packets.
 const NOTICES_MAX: usize = 8 * 1024;
-
-/// The open entry ports, and the height of the ledger that they follow.
-#[derive(Debug, Default)]
-pub(crate) struct OpenEntries(watch::Sender<(Option<Height>, Vec<EntryPort>)>);
-
-/// Waits until the entry ports that a deployment's ports meet follow the present ledger: their container may just have been removed.
-pub(crate) async fn await_closing(context: &SiteContext, deploy: &Deploy) {
-    let (height, mut entries) = (context.ledger.borrow().height(), context.open_entries.0.subscribe());
-    let is_wanted = |entry: &EntryPort| deploy.ports.iter().any(|port| engine_port(*port).is_at(&entry.port));
-    let are_current = entries.wait_for(|(followed, open)| *followed >= Some(height) || !open.iter().any(is_wanted));
-    drop(timeout(PAUSE.1 * 2, are_current).await);
-}
 
 /// The task that opens and closes entry ports.
 pub(super) struct EntryKeeper {
@@ -187,7 +171,6 @@ impl EntryKeeper {
         let pause = (began.elapsed() * 100).clamp(PAUSE.0, PAUSE.1);
         self.notify_owners(&state).await;
         let mut statuses = self.open_ports(&state).await;
-        self.context.open_entries.0.send_replace((Some(state.height()), self.open.clone()));
         self.balancer.finish(&state, &self.open, began).await;
         statuses.extend(self.ordinary_ports(&state).await);
         self.states.set_own_ports(statuses);

@@ -5,6 +5,7 @@ use godwit_api::acting;
 use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::view::Deploy;
 use godwit_containers::admission::Admitted;
+use godwit_daemon_routing::address;
 use godwit_daemon_routing::tenants::{self, Tenants};
 use godwit_daemon_routing::zones;
 use godwit_ledger::pending::with_suffix;
@@ -24,7 +25,7 @@ use tokio::sync::oneshot;
 
 use super::held_volumes::lasting_names;
 use super::variants::VariantSearch;
-use super::{Lifecycle, address, admission};
+use super::{Lifecycle, admission};
 use crate::activity::{Activity, Claim};
 use crate::admission::Way;
 use crate::backups::checkpoint_file::Restoration;
@@ -81,7 +82,10 @@ impl Lifecycle {
         origin: Origin,
         further: Attributes,
     ) -> Result<ContainerId, ApiProblem> {
-        crate::entry::await_closing(&self.context, &deploy).await;
+        if !deploy.ports.is_empty() {
+            let height = self.context.ledger.borrow().height();
+            self.context.balancing.await_block(height.0).await;
+        }
         let further = crate::lan::acquire(&self.context, &deploy, &way).await?.iter().fold(further, Attributes::with);
         let (scope, volumes) =
             (State::name_scope(Some(&self.context.home(deploy.tenant.clone()))), lasting_names(&deploy.options));

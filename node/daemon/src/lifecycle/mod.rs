@@ -1,6 +1,5 @@
 //! A container's lifecycle at its owner, outside handoffs: deployment, start, stop, supervision and removal.
 
-pub mod address;
 pub mod admission;
 pub(super) mod adoption;
 pub mod autostart;
