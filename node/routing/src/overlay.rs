@@ -21,13 +21,14 @@
 //! any time, and a member that spoofs its packets looks the same until the client sends again.
 
 mod attempts;
+mod entered;
 mod notice;
 
 use std::collections::{HashMap, HashSet};
-use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use std::{fmt, io};
 
 use futures::StreamExt;
 use godwit_access::gateway::Gateway;
@@ -59,10 +60,17 @@ const LOOKS: u32 = 250;
 const RETRY_COOLDOWN: Duration = Duration::from_secs(5);
 
 /// A handle to the overlay's forwarding tables. Clones share them.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct Packets {
     places: Arc<Mutex<Places>>,
-    tunnel: Option<Tunnel>,
+    /// The overlay's two ends. Tests have none.
+    ends: Option<(Tunnel, Endpoint)>,
+}
+
+impl fmt::Debug for Packets {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Packets").field("places", &self.places).finish_non_exhaustive()
+    }
 }
 
 impl Packets {
@@ -75,8 +83,8 @@ impl Packets {
         leaving: mpsc::Receiver<Vec<u8>>,
         vehicles: Gateway,
     ) -> Self {
-        let packets =
-            Self { places: Arc::new(Mutex::new(Places::new(net.site(), range))), tunnel: Some(tunnel.clone()) };
+        let places = Arc::new(Mutex::new(Places::new(net.site(), range)));
+        let packets = Self { places, ends: Some((tunnel.clone(), net.clone())) };
         tokio::spawn(packets.clone().carry(net.clone(), leaving, vehicles.clone()));
         tokio::spawn(packets.clone().keep_flows(net.clone()));
         let (served, tunnel, refusals) = (packets.clone(), tunnel.clone(), net.refusals());
@@ -101,10 +109,15 @@ impl Packets {
         self.places().begin_attempt(address.0, source, winner);
     }
 
-    /// Delivers the packets that came ahead of a container, if it is here now.
+    /// Delivers the packets that came ahead of a container, if it is here now, and announces the connections that have entered here.
     pub(crate) fn end_attempt(&self, address: Address) {
-        let ahead = self.places().end_attempt(address.0);
-        if let Some(mut entrance) = self.tunnel.as_ref().filter(|_| !ahead.is_empty()).map(Tunnel::entrance) {
+        let (ahead, entered) = self.places().end_attempt(address.0);
+        let Some((tunnel, net)) = &self.ends else { return };
+        if !entered.is_empty() {
+            tokio::spawn(self.clone().announce(net.clone(), address.0, entered));
+        }
+        if !ahead.is_empty() {
+            let mut entrance = tunnel.entrance();
             tokio::spawn(async move {
                 for batch in ahead.chunks(AT_ONCE) {
                     entrance.arrive(batch.iter().map(Vec::as_slice)).await;
@@ -177,7 +190,7 @@ impl Packets {
                 if is_genuine && self.places().admit(header, site) {
                     match notice::parse(&packet) {
                         Some(lease) => leases.push(lease),
-                        None if self.places().take_ahead(header, site, &packet) => {}
+                        None if notice::is_ipv6(&packet) || self.places().take_ahead(header, site, &packet) => {}
                         None => admitted.push(packet),
                     }
                 } else {
@@ -214,7 +227,7 @@ impl Packets {
 impl Packets {
     /// Forwarding tables without a tunnel or an endpoint, for tests.
     pub fn idle(me: SiteId, range: Range) -> Self {
-        Self { places: Arc::new(Mutex::new(Places::new(me, range))), tunnel: None }
+        Self { places: Arc::new(Mutex::new(Places::new(me, range))), ends: None }
     }
 
     /// The container's previous site, which gets its replies on connections without a known return path.
@@ -303,9 +316,10 @@ impl Places {
 
     fn onward(&mut self, packet: &[u8]) -> Onward {
         let Some(header) = Header::of(packet) else { return Onward::Nowhere };
-        if let Some(place) = self.container(header.to) {
-            if place.at != self.me {
-                return Onward::To(place.at);
+        if let Some(&Place { at, .. }) = self.container(header.to) {
+            if at != self.me {
+                self.note_entry(header, packet);
+                return Onward::To(at);
             }
             // The packet entered the tunnel before the container arrived. Its source sends it ahead again.
             let arrival = self.attempt(header.to).filter(|attempt| attempt.winner == self.me);
@@ -374,9 +388,10 @@ impl Header {
         let four = |at: usize| Some(IpAddr::from(Ipv4Addr::from(*packet.get(at..)?.first_chunk::<4>()?)));
         let six = |at: usize| Some(IpAddr::from(Ipv6Addr::from(*packet.get(at..)?.first_chunk::<16>()?)));
         let first = *packet.first()?;
-        let (length, from, to, protocol, payload) = match first >> 4 {
-            4 => (usize::from(short(2)?), four(12)?, four(16)?, packet[9], usize::from(first & 0xf) * 4),
-            6 => (usize::from(short(4)?) + 40, six(8)?, six(24)?, packet[6], 40),
+        let payload = Self::payload_offset(packet)?;
+        let (length, from, to, protocol) = match first >> 4 {
+            4 => (usize::from(short(2)?), four(12)?, four(16)?, packet[9]),
+            6 => (usize::from(short(4)?) + 40, six(8)?, six(24)?, packet[6]),
             _ => return None,
         };
         if length != packet.len() || !(20..=length).contains(&payload) {
@@ -394,6 +409,10 @@ impl Header {
             [0; 2]
         };
         Some(Self { from, to, protocol, ports })
+    }
+
+    fn payload_offset(packet: &[u8]) -> Option<usize> {
+        packet.first().map(|first| if first >> 4 == 4 { usize::from(first & 0xf) * 4 } else { 40 })
     }
 
     fn answer(self) -> Self {
@@ -479,9 +498,30 @@ mod tests {
             places.begin_attempt(THERE, OTHER, ME);
             assert!(places.take_ahead(header, OTHER, &ahead) && !places.take_ahead(header, GATEWAY, &ahead));
             places.container_at(THERE, if arrives { ME } else { OTHER });
-            assert_eq!(places.end_attempt(THERE).len(), usize::from(arrives));
+            assert_eq!(places.end_attempt(THERE).0.len(), usize::from(arrives));
         }
         assert!(!places.take_ahead(header, OTHER, &ahead));
+    }
+
+    #[test]
+    fn a_third_site_announces_the_open_connections_that_it_has_tunnelled_during_an_attempt() {
+        let mut places = places();
+        let mut entered = |source, winner| {
+            places.onward(&packet(CLIENT, THERE, [9, 80]));
+            places.begin_attempt(THERE, source, winner);
+            // An idle connection, a closed one, a reset one, and one that reuses its port.
+            for (port, flags) in [(1, 0x10), (2, 0x11), (2, 0x10), (3, 0x04), (4, 0x11), (4, 0x02)] {
+                let mut segment = packet(CLIENT, THERE, [port, 80]);
+                segment[33] = flags;
+                places.onward(&segment);
+            }
+            places.onward(&packet(HERE, THERE, [5, 80]));
+            let mut ports: Vec<_> = places.end_attempt(THERE).1.iter().map(|header| header.ports[0]).collect();
+            ports.sort_unstable();
+            ports
+        };
+        assert_eq!(entered(OTHER, GATEWAY), [1, 4]);
+        assert!(entered(ME, OTHER).is_empty() && entered(OTHER, ME).is_empty());
     }
 
     #[test]

@@ -1,10 +1,10 @@
 //! Notices: packets that make their sender the return path of a flow, and are not delivered.
 //!
 //! A notice is an IPv4 header without a time to live, and two ports. For UDP and ICMP, its identification is the flow's
-//! [lease](outbound) in seconds.
+//! [lease](outbound) in seconds. TCP over IPv6 has notices too: a header without a hop limit, and two ports.
 
 use std::collections::HashMap;
-use std::net::SocketAddrV4;
+use std::net::{IpAddr, SocketAddrV4};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -15,17 +15,37 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use tracing::debug;
 
-use super::{Packets, Places, TCP};
+use super::{Header, Packets, Places, TCP};
 
 /// The first pause between notices after a move. The packets that the container's last site has held make that one the return path.
-const SOON: Duration = Duration::from_millis(250);
+pub(super) const SOON: Duration = Duration::from_millis(250);
 
 /// The wait after an arrival. A listing walks the kernel's whole table, which would take a core from the restore for 20 ms.
 const AFTER_ARRIVAL: Duration = Duration::from_secs(1);
 
+/// The start of a notice over IPv6.
+const IPV6_HEAD: [u8; 8] = [0x60, 0, 0, 0, 0, 4, TCP, 0];
+
 /// The notice for a client's TCP connection to a container.
 pub fn return_path_notice(client: SocketAddrV4, server: SocketAddrV4) -> Vec<u8> {
     encode(Lease { flow: Flow { protocol: TCP, container: server, peer: client }, seconds: 0 })
+}
+
+/// The notice for the connection of a client's segment. `None` if its addresses are of different families.
+pub(super) fn tcp_notice(Header { from, to, ports, .. }: Header) -> Option<Vec<u8>> {
+    match (from, to) {
+        (IpAddr::V4(from), IpAddr::V4(to)) => {
+            Some(return_path_notice(SocketAddrV4::new(from, ports[0]), SocketAddrV4::new(to, ports[1])))
+        }
+        (IpAddr::V6(from), IpAddr::V6(to)) => {
+            Some([&IPV6_HEAD[..], &from.octets(), &to.octets(), ports.map(u16::to_be_bytes).as_flattened()].concat())
+        }
+        _ => None,
+    }
+}
+
+pub(super) fn is_ipv6(packet: &[u8]) -> bool {
+    packet.starts_with(&IPV6_HEAD)
 }
 
 fn encode(Lease { flow, seconds }: Lease) -> Vec<u8> {
@@ -133,6 +153,17 @@ mod tests {
 
     use super::*;
     use crate::tests::RANGE;
+
+    #[test]
+    fn a_notice_has_the_header_of_its_connection() {
+        for ends in [["192.0.2.9", "10.50.0.2"], ["2001:db8::9", "fd00::2"]] {
+            let [from, to] = ends.map(|address| address.parse().unwrap());
+            let header = Header { from, to, protocol: TCP, ports: [40_000, 80] };
+            let notice = tcp_notice(header).unwrap();
+            assert_eq!(Header::of(&notice), Some(header));
+            assert_eq!((parse(&notice).is_some(), is_ipv6(&notice)), (to.is_ipv4(), to.is_ipv6()));
+        }
+    }
 
     #[tokio::test]
     async fn flows_are_listed_at_once_after_a_departure_but_not_during_a_restore() {
