@@ -118,6 +118,16 @@ fn each_refusal_names_its_cause() {
 }
 
 #[test]
+fn a_generator_that_the_kernel_hides_does_not_part_equal_machines() {
+    for generator in ["rdrand", "rdseed"] {
+        let (probed, mut listed) = (machine("MilanVM"), earlier("MilanVM"));
+        listed.traits.features = listed.traits.features.without(X86_64, |name| name == generator);
+        assert_eq!([cause(&probed, &listed), cause(&listed, &probed)], ["", ""]);
+        assert_eq!(cause(&probed, &upgraded(listed)), format!("target lacks the instruction set {generator}"));
+    }
+}
+
+#[test]
 fn a_container_returns_to_the_kernel_and_the_criu_on_which_it_started() {
     let (first, newer) = (machine("N100"), Machine { kernel: (6, 12), criu: 40_209, ..machine("N100") });
     assert_eq!(cause(&first, &newer), "");
