@@ -66,6 +66,14 @@ pub(super) fn make_portable(context: &SiteContext, constraints: &mut Constraints
     }
 }
 
+/// Lets this site's defaults stand for `own` in a backup's constraints if the mesh has no operators, and so no stranger to keep out.
+pub(super) fn adopt_portable(context: &SiteContext, constraints: &mut ConstraintsView) {
+    let has_operators = context.own_operator().is_some() || context.ledger.borrow().has_operators();
+    if !has_operators && constraints.operators.iter().any(|key| key == "own") {
+        constraints.operators.clear();
+    }
+}
+
 /// A deployment's constraints, if they allow it to begin at `site`.
 pub(super) fn of_deployment(context: &SiteContext, deploy: &Deploy, site: &SiteId) -> Result<Constraints, ApiProblem> {
     let mut constraints = with_defaults(context, &deploy.constraints)?;

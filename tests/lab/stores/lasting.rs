@@ -216,16 +216,19 @@ fn a_small_and_older_mesh_runs_a_protected_containers_backup_and_refuses_a_calen
     add_store(first, "disk /srv/disk")?;
     godwit(first, &format!("deploy --name db {BY_COMMAND} {IDLE}"))?;
     godwit(first, "backup create db")?;
+    first.site().shell("cd /srv; echo right horse >key; godwit checkpoint db saved --passphrase-file key")?;
 
+    // This mesh has no operator, and both backups are constrained to their own.
     found_with(&nodes[3..], &[], &["--rules", "4"], &settings)?;
     let mut mesh = Mesh { nodes: Vec::new() };
     mesh.add(alone.clone())?;
-    alone.put("/tmp/store", first.site().shell("tar -cC /srv disk | base64")?.as_bytes())?;
+    alone.put("/tmp/store", first.site().shell("tar -cC /srv disk key saved | base64")?.as_bytes())?;
     alone.site().shell("mkdir -p /srv; base64 -d /tmp/store | tar -xC /srv")?;
     add_store(alone, "copy /srv/disk")?;
     let restored = godwit(alone, "backup restore db")?;
     ensure!(restored["notes"].to_string().contains("no standby yet"), "{restored}");
     inside(alone, "db", "true")?;
     ensure!(get(alone, "db/spec")?["options"]["host"]["backup"]["store"] == "copy");
+    godwit(alone, "restore /srv/saved --name twin --passphrase-file /srv/key")?;
     refused(godwit(alone, "update db --backup-keep-monthly 12"), "godwit upgrade")
 }

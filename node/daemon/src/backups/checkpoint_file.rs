@@ -93,7 +93,7 @@ impl Protector {
         let uploads = self.context.config.data_dir.join(UPLOADS);
         let chunks = body.into_data_stream().timeout(scaled(STALL)).map(|chunk| chunk?.map_err(io::Error::other));
         let read = SyncIoBridge::new(StreamReader::new(Box::pin(chunks)));
-        let stage = move || {
+        let stage = move || -> Result<_, ApiProblem> {
             let directory = tempfile::tempdir_in(uploads).map_err(disk)?;
             let mut store = Store::open(directory.path()).map_err(disk)?;
             let invalid = |why: String| {
@@ -108,7 +108,9 @@ impl Protector {
                 serde_json::from_slice(&store.head().statement).map_err(|_| invalid("it is incomplete".to_owned()))?;
             Ok(StagedBackup { deploy, directory })
         };
-        spawn_blocking(stage).await.map_err(|error| ApiProblem::failed(&error))?
+        let mut staged = spawn_blocking(stage).await.map_err(|error| ApiProblem::failed(&error))??;
+        crate::constraints::adopt_portable(&self.context, &mut staged.deploy.constraints);
+        Ok(staged)
     }
 
     async fn save(

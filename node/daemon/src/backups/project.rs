@@ -316,6 +316,7 @@ impl ProjectRestore {
             ApiProblem::new(Kind::NotFound, "its backup lacks the fleet's definition")
                 .remedy("deploy or apply the fleet, whose members then find their volumes")
         })?;
+        crate::constraints::adopt_portable(&self.site.context, &mut request.constraints);
         if self.request.default_constraints {
             request.constraints = Default::default();
         }

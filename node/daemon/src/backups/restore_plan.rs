@@ -14,6 +14,7 @@ use crate::backups::lineage::{FirstContainer, Provenance};
 use crate::backups::manifest::{Manifest, Member};
 use crate::backups::volume_plan::VolumePlan;
 use crate::commands::Commands;
+use crate::constraints::adopt_portable;
 
 /// The containers that a restore creates, and those that it replaces.
 pub(crate) struct RestorePlan {
@@ -57,9 +58,13 @@ impl Commands {
     pub(super) async fn fit_restore(
         &self,
         found: Found,
-        manifest: Manifest,
+        mut manifest: Manifest,
         request: &RestoreBackup,
     ) -> Result<RestorePlan, ApiProblem> {
+        for Member { deploy, lasting, .. } in &mut manifest.containers {
+            adopt_portable(&self.context, &mut deploy.constraints);
+            lasting.iter_mut().for_each(|its| adopt_portable(&self.context, &mut its.constraints));
+        }
         let state = self.context.ledger.borrow().clone();
         let volumes = VolumePlan::of(&state, self.context.home(manifest.tenant()), (&manifest, &found.view), request)?;
         let mut plan = RestorePlan {
