@@ -1,7 +1,7 @@
 //! The UNIX sockets at which containers reach the mesh's Docker API: one for each container, which is bound into it.
 //!
 //! CRIU cannot dump a connection whose other end is outside the container, also one that is not accepted yet. So a socket has no
-//! connection, and takes none, from [`ApiSockets::suspend`] until the dump has ended.
+//! connection, and takes none, from `ApiSockets::suspend` until the dump has ended.
 //!
 //! A socket's file leads only to the listener that created it. After a restart the site therefore replaces each file, and then its
 //! mount in each container that runs.
