@@ -42,6 +42,8 @@ pub fn an_idle_container_sleeps_moves_asleep_and_is_woken_by_a_packet(mesh: &Mes
         here.say(&["sleep", "idle"])?;
         Workload::published_at(here.site())?.check(&before).context("a new connection through its port")?;
 
+        // `ps` still shows the last sleep for a moment after the waking.
+        mesh.until("idle falls asleep again", LONG, |_| has_no_process(here))?;
         mesh.sleeps_at(here, "idle")?;
         mesh.moves_and_settles("idle", &here.name, &there.name)?;
         mesh.nodes.iter().try_for_each(has_no_process)?;
