@@ -49,8 +49,11 @@ fn a_container_moves_between_unlike_machines_and_through_a_filtering_switch() ->
     let (_, workload) = mesh.deploy(mesh.node(1), mesh.node(3), &Load { dirty_mb_s: 2, ..Load::new("guest", 16) })?;
     let causes = verdicts(&mesh, "guest", &["here", "live-and-back", "live-one-way"])?;
     ensure!(causes == "no way back: s1 lacks the instruction set popcnt", "{causes}");
-    let matrix = mesh.node(3).show(&["sites", "--moves"])?;
-    ensure!(matrix.contains("s1 runs Linux 6.1") && matrix.contains("s2: no userfaultfd"), "{matrix}");
+    mesh.until("s3 has heard of the other machines too", LONG, |mesh| {
+        let matrix = mesh.node(3).show(&["sites", "--moves"])?;
+        ensure!(matrix.contains("s1 runs Linux 6.1") && matrix.contains("s2: no userfaultfd"), "{matrix}");
+        Ok(())
+    })?;
     let memory = doctor(mesh.node(2), "CRIU: memory")?;
     ensure!(memory["verdict"] == "warn", "{memory}");
 
