@@ -120,10 +120,11 @@ fn a_protected_container_without_a_standby_gets_the_fallback() -> Result<()> {
 fn a_shutdown_moves_containers_away_and_all_run_again_after_all_sites_have_shut_down_at_once() -> Result<()> {
     let mesh = three_sites()?;
     let (first, other) = (mesh.node(1), mesh.node(2));
-    let (_, mobile) = mesh.deploy(first, other, &Load::new("mobile", 8).with("-p", "8080:8080"))?;
     let mut load = Load::new("pinned", 2);
     load.options.push("--pin".to_owned());
     let (_, pinned) = mesh.deploy(first, other, &load)?;
+    // The shutdown follows at once, so that the site has most likely not measured this container yet.
+    let (_, mobile) = mesh.deploy(first, other, &Load::new("mobile", 8).with("-p", "8080:8080"))?;
     let (before, mut client) = (mobile.remember()?, client_of(first)?);
     client.ask::<Count>("GET /")?;
 

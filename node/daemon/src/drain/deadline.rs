@@ -150,9 +150,15 @@ impl LifecycleHost {
         let is_under_way = !core.allows(id, Request::Access)
             || core.site.may_yet_leave(now(), id)
             || now() < plan.schedule.restarts && self.is_up(core, id) && is_about_to_rest(core, id);
-        let is_patient = now() < plan.schedule.fallbacks && (plan.cause != Cause::Shutdown || is_listening(core));
+        let is_patient = now() < plan.schedule.fallbacks
+            && (plan.cause != Cause::Shutdown || is_listening(core) || self.awaits_measurement(core, id));
         is_under_way && (is_patient || !core.is_cut_off())
             || is_patient && self.is_up(core, id) && could_leave(core, id)
+    }
+
+    /// Whether a local container has started or arrived since the last measurement. The site offers it only after the next one.
+    fn awaits_measurement(&self, core: &LoopCore, id: &ContainerId) -> bool {
+        !core.load.engine_absent && !core.load.containers.contains_key(id) && self.observed.may_run(id)
     }
 
     /// Whether a local container may have processes.

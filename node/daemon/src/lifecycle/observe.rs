@@ -58,6 +58,11 @@ impl Observations {
         matches!(self.owned.get(container), Some(Some(Observation { state: Some(State::Ended { .. }), .. })))
     }
 
+    /// Whether the engine last showed a container as running, or has not been asked about it yet.
+    pub fn may_run(&self, container: &ContainerId) -> bool {
+        self.owned.get(container).and_then(Option::as_ref).is_none_or(|seen| seen.state == Some(State::Running))
+    }
+
     /// Each container's last observed state, with its epoch at that time.
     pub fn states(&self) -> Vec<(ContainerId, Epoch, State)> {
         self.owned.iter().filter_map(|(id, seen)| Some((*id, seen.as_ref()?.epoch, seen.as_ref()?.state?))).collect()
