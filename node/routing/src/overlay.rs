@@ -23,6 +23,7 @@
 mod attempts;
 mod entered;
 mod notice;
+mod recent;
 
 use std::collections::{HashMap, HashSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -43,9 +44,6 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, mpsc};
 use tokio_util::codec::FramedRead;
 use tracing::debug;
-
-/// Entries in each of the two generations of the table of return paths. Together they take about 4 MB.
-const CONNECTIONS_MAX: usize = 32 * 1024;
 
 /// The most packets from one peer that are handled as a batch.
 const AT_ONCE: usize = 128;
@@ -265,9 +263,8 @@ struct Places {
     containers: HashMap<Ipv4Addr, Place>,
     /// The containers' attempts that are early, or that this site has won.
     attempts: HashMap<Ipv4Addr, attempts::Attempt>,
-    /// Return paths: the site for a container's reply, by the reply's header. When `younger` is full, it replaces `older`.
-    younger: HashMap<Header, SiteId>,
-    older: HashMap<Header, SiteId>,
+    /// Return paths: the site for a container's reply, by the reply's header.
+    return_paths: recent::Recent<SiteId>,
     /// The last IPv4 datagram that left in fragments, and its return path. Only its first fragment had the ports of its flow.
     fragmented: Option<(Datagram, SiteId)>,
     /// The containers at other sites that have flows which this site masquerades.
@@ -282,8 +279,8 @@ struct Places {
 
 impl Places {
     fn new(me: SiteId, range: Range) -> Self {
-        let (containers, attempts, younger, older, masqueraded, moved, arriving, leases) = Default::default();
-        Self { me, range, containers, attempts, younger, older, fragmented: None, masqueraded, moved, arriving, leases }
+        let (containers, attempts, return_paths, masqueraded, moved, arriving, leases) = Default::default();
+        Self { me, range, containers, attempts, return_paths, fragmented: None, masqueraded, moved, arriving, leases }
     }
 
     fn container(&self, address: IpAddr) -> Option<&Place> {
@@ -310,7 +307,7 @@ impl Places {
         let places = self.containers.values_mut().flat_map(|place| {
             [Some(&mut place.at), place.before.as_mut()].into_iter().chain(place.former.iter_mut().map(Option::as_mut))
         });
-        let ways = self.younger.values_mut().chain(self.older.values_mut());
+        let ways = self.return_paths.values_mut();
         places.flatten().chain(ways).filter(|site| **site == old).for_each(|site| *site = new);
     }
 
@@ -328,8 +325,7 @@ impl Places {
         let datagram = Datagram::of_fragment(header, packet);
         let of_first =
             self.fragmented.filter(|(last, _)| header.ports == [0; 2] && Some(*last) == datagram).map(|(_, site)| site);
-        if let Some(site) = of_first.or_else(|| self.younger.get(&header).or_else(|| self.older.get(&header)).copied())
-        {
+        if let Some(site) = of_first.or_else(|| self.return_paths.get(&header)) {
             self.fragmented = datagram.map(|datagram| (datagram, site)).or(self.fragmented);
             return Onward::To(site);
         }
@@ -360,12 +356,10 @@ impl Places {
             return !self.range.holds(header.to) && self.container(header.from).is_some();
         }
         if self.container(header.from).is_none() {
-            if self.younger.len() >= CONNECTIONS_MAX {
-                self.older = std::mem::take(&mut self.younger);
-            }
             let answer = header.answer();
+            self.return_paths.insert(answer, site);
             // Add an entry without ports too, for the later fragments of a reply.
-            self.younger.extend([(answer, site), (Header { ports: [0; 2], ..answer }, site)]);
+            self.return_paths.insert(Header { ports: [0; 2], ..answer }, site);
         }
         true
     }
@@ -443,6 +437,7 @@ const UDP: u8 = 17;
 mod tests {
     use proptest::prelude::*;
 
+    use super::recent::CONNECTIONS_MAX;
     use super::*;
     use crate::tests::RANGE;
 
@@ -604,7 +599,7 @@ mod tests {
         assert!(!admitted(&mut places, &packet(CLIENT, stranger, [5, 22]), OTHER));
         assert!(admitted(&mut places, &packet(THERE, CLIENT, [80, 5]), OTHER), "a reply to somebody here");
         assert!(admitted(&mut places, &packet(THERE, HERE, [5, 80]), OTHER));
-        assert!(places.younger.is_empty(), "containers are found by their own addresses");
+        assert_eq!(places.return_paths.entries(), 0, "containers are found by their own addresses");
     }
 
     #[test]
@@ -625,7 +620,7 @@ mod tests {
         let from = |number: usize| Ipv4Addr::from_bits(0xc633_0000 + u32::try_from(number).expect("few"));
         for number in 0..4 * CONNECTIONS_MAX {
             assert!(admitted(&mut places, &packet(from(number), HERE, [5, 80]), OTHER));
-            assert!(places.younger.len() + places.older.len() <= 2 * (CONNECTIONS_MAX + 2));
+            assert!(places.return_paths.entries() <= 2 * CONNECTIONS_MAX);
         }
         assert_eq!(places.onward(&packet(HERE, from(0), [80, 5])), Onward::Ask(None, from(0).into()));
         assert_eq!(places.onward(&packet(HERE, from(4 * CONNECTIONS_MAX - 1), [80, 5])), Onward::To(OTHER));

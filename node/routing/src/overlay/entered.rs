@@ -4,7 +4,6 @@
 //! connection's return path. That path ends when Docker deletes the source's conntrack entries, or when the source goes away. So this
 //! site notes the connections that it tunnels during the attempt, and sends a [notice](super::notice) for each afterwards.
 
-use std::collections::HashMap;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
@@ -12,7 +11,8 @@ use godwit_net::Endpoint;
 use tokio::time::sleep;
 
 use super::notice::{SOON, tcp_notice};
-use super::{CONNECTIONS_MAX, Header, Packets, Places, TCP};
+use super::recent::Recent;
+use super::{Header, Packets, Places, TCP};
 
 /// The pause before each round of notices. A segment that is still on its way through the source undoes an earlier round.
 const PAUSES: [Duration; 3] = [Duration::ZERO, SOON, Duration::from_secs(1)];
@@ -25,26 +25,19 @@ const FIN: u8 = 1;
 const SYN: u8 = 2;
 const RST: u8 = 4;
 
-/// The latest connections to one container, and whether each is open. When `younger` is full, it replaces `older`.
+/// The latest connections to one container, and whether each is open.
 #[derive(Debug, Default)]
-pub(super) struct Entered {
-    younger: HashMap<Header, bool>,
-    older: HashMap<Header, bool>,
-}
+pub(super) struct Entered(Recent<bool>);
 
 impl Entered {
     fn note(&mut self, header: Header, flags: u8) {
-        if self.younger.len() >= CONNECTIONS_MAX {
-            self.older = std::mem::take(&mut self.younger);
-        }
-        let was_open = self.younger.get(&header).or_else(|| self.older.get(&header)).is_none_or(|is_open| *is_open);
-        self.younger.insert(header, flags & (FIN | RST) == 0 && (was_open || flags & SYN != 0));
+        let was_open = self.0.get(&header).unwrap_or(true);
+        self.0.insert(header, flags & (FIN | RST) == 0 && (was_open || flags & SYN != 0));
     }
 
     /// A closed connection needs no notice, and its ports may be in use through another site already.
-    pub fn still_open(mut self) -> Vec<Header> {
-        self.older.extend(self.younger);
-        self.older.into_iter().filter_map(|(header, is_open)| is_open.then_some(header)).collect()
+    pub fn still_open(self) -> Vec<Header> {
+        self.0.into_map().into_iter().filter_map(|(header, is_open)| is_open.then_some(header)).collect()
     }
 }
 
