@@ -19,7 +19,9 @@ die() {
 machine=$(dpkg-architecture -A "$arch" -q DEB_TARGET_GNU_CPU)
 triple=$machine-unknown-linux-gnu
 tools=$machine-linux-gnu-
-programs=/work/target/$triple/release
+# In one directory, the two architectures would overwrite each other's build scripts and macros, and all would be compiled each time.
+target=/work/target-$arch
+programs=$target/$triple/release
 criu=/work/criu-$(criu_digest)-$arch
 upper=${triple^^}
 export "CARGO_TARGET_${upper//-/_}_LINKER=${tools}gcc" CARGO_NET_OFFLINE=true
@@ -58,7 +60,7 @@ build_godwit() {
 cargo_build() {
   cd /src
   env GODWIT_DASHBOARD=prebuilt "CC_${triple//-/_}=${tools}gcc" "CXX_${triple//-/_}=/src/.cargo/c++.sh" \
-    cargo build --release --frozen --target "$triple" --target-dir /work/target --package "$1" --bins
+    cargo build --release --frozen --target "$triple" --target-dir "$target" --package "$1" --bins
 }
 
 # godwit ARGUMENT...: runs the program that was just built.
