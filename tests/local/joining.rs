@@ -2,8 +2,9 @@
 
 use std::path::Path;
 use std::process::{Command, Stdio};
+use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use godwit_tests::artifacts::{self, run};
 use godwit_tests::genesis::Settings;
 use godwit_tests::setup::{command, invite};
@@ -29,6 +30,36 @@ fn pending(mesh: &Mesh, at: &Node) -> Result<String> {
     mesh.until("a proposal is pending", LONG, |_| {
         Ok(at.ask::<Value>(&["member", "pending"])?[0]["proposal"].as_str().context("none is")?.to_owned())
     })
+}
+
+/// An offer names only sites that its source has heard, and only those say why they decline.
+#[test]
+fn a_site_that_has_joined_or_restarted_hears_the_others_before_their_next_interval() -> Result<()> {
+    const INTERVAL: Duration = Duration::from_secs(10);
+    let (dir, settings) =
+        (artifacts::scratch("first-news")?, Settings::usual().with("gossip_ms", INTERVAL.as_millis()));
+    let all_hear_each_other = |mesh: &Mesh| {
+        mesh.until("all sites hear each other", INTERVAL / 2, |mesh| {
+            mesh.nodes.iter().try_for_each(|node| {
+                let sites: Vec<Value> = node.ask(&["sites"])?;
+                let unheard = sites.iter().find(|site| site["capacity"].is_null() || site["announced"].is_null());
+                unheard.map_or(Ok(()), |site| bail!("{} has {site}", node.name))
+            })
+        })
+    };
+    let mut mesh = Mesh::up(node(&dir, "n1")?, &settings)?;
+    for name in ["n2", "n3"] {
+        mesh.join(node(&dir, name)?, &[], &settings)?;
+        all_hear_each_other(&mesh)?;
+    }
+    mesh.has_validators(3)?;
+    for node in &mesh.nodes {
+        node.kill()?;
+        node.start()?;
+        mesh.until("all sites see each other and agree", LONG, |mesh| mesh.agree(&mesh.nodes))?;
+        all_hear_each_other(&mesh)?;
+    }
+    Ok(())
 }
 
 #[test]

@@ -27,7 +27,7 @@ impl Host {
     pub(super) fn handle_net_event(&mut self, event: NetEvent) {
         match event {
             NetEvent::Connected(site) => {
-                self.context.connections.send_replace(());
+                self.follow_connections();
                 self.subscriptions.connected(site);
                 self.probes.connected(site);
                 self.context.mesh_clock.connected(&site);
@@ -35,11 +35,8 @@ impl Host {
                 self.core.queue.push_back(Step::Replica(replica::Input::Connected(site)));
             }
             NetEvent::Disconnected(site) => {
-                self.context.connections.send_replace(());
+                self.follow_connections();
                 self.subscriptions.disconnected(site);
-                if self.core.ledger.state().neighbourhood_bound().is_none() {
-                    self.core.site.repeat_news();
-                }
                 self.neighbours.machine.set_connected(site, false);
                 self.core.queue.push_back(Step::Replica(replica::Input::Disconnected(site)));
             }
@@ -67,6 +64,15 @@ impl Host {
             NetEvent::Summary { announcement, report } => self.receive_summary(*announcement, &report),
             NetEvent::Report(report) => self.core.enqueue_site_input(site::Input::Report(*report)),
             NetEvent::Refused { peer, what } => debug!(peer = ?peer.map(|peer| peer.short()), %what, "refused"),
+        }
+    }
+
+    /// Acts on a connection that has begun or ended: its member may have missed this site's last news. In a large mesh each new
+    /// neighbour is greeted with them instead.
+    fn follow_connections(&mut self) {
+        self.context.connections.send_replace(());
+        if self.core.ledger.state().neighbourhood_bound().is_none() {
+            self.core.site.repeat_news();
         }
     }
 
