@@ -79,8 +79,8 @@ pub const LABEL_CASE_RULES: u16 = 5;
 /// neither a claim on a volume nor a replaced key takes anything from it.
 pub const STRANGER_RULES: u16 = 5;
 
-/// The newest rules that this release supports. A new mesh begins with them. Rules 1 to 4 are released, and never change.
-pub const NEWEST_RULES: u16 = 5;
+/// The newest rules that this release supports. A new mesh begins with them. Rules 1 to 5 are released, and never change.
+pub const NEWEST_RULES: u16 = 6;
 
 /// The beginning of a source's reason not to serve a winner that would damage the container. The runner-up gets the next attempt.
 pub const UNFIT_TARGET: &str = "unfit target: ";
