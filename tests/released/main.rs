@@ -25,8 +25,6 @@ mod describe;
 mod golden;
 mod interface;
 mod lab;
-#[rustfmt::skip]
-mod paths;
 mod running;
 mod sample;
 mod scenarios;
