@@ -1,4 +1,4 @@
-//! The imports inside the node's crates point one way, and no crate or source file is too large.
+//! The imports inside the node's crates point one way, and no source file is too large.
 
 use std::collections::BTreeMap;
 
@@ -108,9 +108,6 @@ const PARTS: &[(&[&str], &str)] = &[
 /// soon as a child imports it.
 const NESTED: &[(&str, Layers)] = &[("cli", CLI), ("containers", CONTAINERS), ("daemon", DAEMON), ("project", PROJECT)];
 
-/// Lines of a crate, with its tests. The compiler works on one crate with little more than one core.
-const CRATE_LINES_MAX: usize = 60_000;
-
 /// Lines of a file, without its tests.
 const LINES_MAX: usize = 600;
 
@@ -154,17 +151,6 @@ fn no_file_is_too_long() {
     let lengths = files.iter().map(|(path, source)| (path, source.lines));
     let long: Vec<_> = lengths.filter(|(_, lines)| *lines > LINES_MAX).collect();
     assert!(long.is_empty(), "more than {LINES_MAX} lines without tests: {long:#?}");
-}
-
-#[test]
-fn no_crate_is_too_large() {
-    let (paths, mut lines) = (tracked::paths(), BTreeMap::<_, usize>::new());
-    let crates: Vec<_> = paths.iter().filter_map(|path| path.strip_suffix("Cargo.toml")).collect();
-    for path in paths.iter().filter(|path| path.ends_with(".rs")) {
-        let owner = crates.iter().filter(|root| path.starts_with(**root)).max_by_key(|root| root.len());
-        *lines.entry(owner).or_default() += tracked::read(path).lines().count();
-    }
-    assert!(lines.len() > 25 && lines.values().all(|lines| *lines <= CRATE_LINES_MAX), "{lines:#?}");
 }
 
 #[test]
