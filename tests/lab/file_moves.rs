@@ -28,7 +28,7 @@ shown() { godwit ps --json | jq -r --arg name $1 '.[] | select(.name == $name) |
 const PROJECT: &str = r#"
 x-base: &base { image: cases, init: true, user: root, entrypoint: [sleep, infinity], restart: always }
 services:
-  web: { <<: *base, volumes: [./site:/site, /cache], x-godwit: { stateless: true } }
+  web: { <<: *base, volumes: [./site:/site, /cache], x-godwit: { stateless: true, copy_paths: true } }
   app: { <<: *base, volumes: [v:/v], x-godwit: { on_drain: restart } }
   job: { <<: *base, volumes: [v:/v] }
 volumes: { v: }

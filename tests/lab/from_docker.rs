@@ -2,6 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use godwit_tests::genesis::Settings;
+use godwit_tests::wait::LONG;
 use godwit_tests::{Mesh, Node};
 
 use crate::alone::says;
@@ -61,7 +62,9 @@ fn docker_volumes_are_copied_once_and_a_missing_external_one_is_refused() -> Res
 
     check("godwit down; echo 44 >/var/lib/docker/volumes/orders/_data/x; ! godwit apply", "has used its own since")?;
     check("godwit volume rm orders; godwit apply; godwit exec ext-db -- sh -c 'echo is $(cat /orders/x)'", "is 44")?;
-    a_running_project_is_rehearsed_and_taken_over_or_given_back(site)
+    a_running_project_is_rehearsed_and_taken_over_or_given_back(site)?;
+    every_mount_comes_in_whole(site)?;
+    a_stale_tag_undoes_no_release(&mesh)
 }
 
 /// As Compose runs it: `db` has a port, and writes to a volume and a bound path when it is stopped.
@@ -71,6 +74,7 @@ const RUNNING: &str = r#"mkdir -p live/files; cd live; label=com.docker.compose
 
 /// `db` fails at its first start.
 const LIVE: &str = "
+x-godwit: { copy_paths: true }
 services:
   db:
     image: shell
@@ -87,6 +91,7 @@ fn a_running_project_is_rehearsed_and_taken_over_or_given_back(site: &Node) -> R
     let in_docker = |expected: &str| check("echo [$(docker ps --filter name=live-db-1 --format {{.State}})]", expected);
     says(site, RUNNING, "")?;
     site.put("/tmp/live/compose.yaml", LIVE.as_bytes())?;
+    check("! sed /copy_paths/d compose.yaml | godwit apply -f - --from-docker", "./files (service db)")?;
     let said = check("godwit apply --dry-run", "Docker's volume live_data would be copied")?;
     ensure!(said.contains("Docker runs live-db-1") && said.contains("./files would be copied"), "{said}");
     check("! godwit apply", "apply the file with `--from-docker`")?;
@@ -107,5 +112,84 @@ fn a_running_project_is_rehearsed_and_taken_over_or_given_back(site: &Node) -> R
         "live-db created",
     )?;
     check("godwit exec live-db cat /data/x /files/x", "last words")?;
-    in_docker("[]").map(drop)
+    in_docker("[]")?;
+    check("sed /copy_paths/d compose.yaml | RESTART=always godwit apply -f -", "live-db unchanged").map(drop)
+}
+
+/// `db` has a volume from its image, and `web` one without a name in each of two replicas. `job` has ended.
+const UNNAMED: &str = r#"mkdir whole; cd whole; label=com.docker.compose; echo hush >key; chown 70:71 key; chmod 600 key
+    docker export $(docker create shell true) | docker import -c 'VOLUME /db' - declaring
+    run() { service=$1 number=$2; shift 2; docker run -d --name whole-$service-$number --network none --stop-signal KILL \
+        -l $label.project=whole -l $label.service=$service -l $label.container-number=$number "$@"; }
+    run db 1 declaring sh -c 'echo rows >/db/x; echo 1 >/etc/own; exec sleep infinity'
+    for n in 1 2; do run web $n -v /data shell sh -c "echo replica $n >/data/x; exec sleep infinity"; done
+    run job 1 -v /out shell sh -c 'echo result >/out/x'; docker wait whole-job-1
+    run db 9 -l $label.oneoff=True shell sleep infinity
+    echo 1 >marked; acl=$(printf 'user::rw-\nuser:10:r--\ngroup::---\nmask::r--\nother::---')
+    tar --format=pax --pax-option="SCHILY.xattr.user.mark:=kept,SCHILY.acl.access:=$acl" -c marked |
+        tar --xattrs --acls -xpC $(docker inspect -f '{{(index .Mounts 0).Source}}' whole-db-1)"#;
+
+const WHOLE: &str = "
+x-base: &base { image: shell, entrypoint: [sleep, infinity], stop_signal: SIGKILL }
+services:
+  db: { <<: *base, image: declaring, secrets: [key], healthcheck: { test: '${HEALTHY:-true}', retries: 999 } }
+  web: { <<: *base, volumes: [/data], scale: '${N:-2}' }
+  job: { <<: *base, volumes: [/out] }
+secrets: { key: { file: key } }
+";
+
+fn every_mount_comes_in_whole(site: &Node) -> Result<()> {
+    let check = |script: &str, expected: &str| says(site, &format!("cd whole; {script}"), expected);
+    says(site, UNNAMED, "")?;
+    site.put("/tmp/whole/compose.yaml", WHOLE.as_bytes())?;
+    check("! godwit apply --from-docker", "still runs whole-db-9")?;
+    check("docker rm -f whole-db-9; ! godwit apply --from-docker", "would lack: /etc/own")?;
+    let apply = "godwit apply --from-docker --leave-files";
+    check(&format!("! N=1 {apply}"), "whole-web-2 at /data: the file has fewer replicas")?;
+
+    let interrupted = format!(
+        "HEALTHY=false {apply} 2>log & until grep -q -e creating -e error log; do sleep 0.1; done
+        kill -INT $!; wait $! || cat log; echo [$(docker ps -q --filter label=com.docker.compose.project=whole | wc -l)]"
+    );
+    let said = check(&interrupted, "[3]")?;
+    ensure!(said.contains("runs in Docker again") && site.container("whole-db").is_err(), "{said}");
+    let advice = said.split('`').find(|code| code.starts_with("godwit volume rm"));
+    check(&format!("{}; {apply}", advice.with_context(|| said.clone())?), "")?;
+    let cat = "for at in db:/db web:/data web-2:/data job:/out; do godwit exec whole-${at%:*} cat ${at#*:}/x; done";
+    check(cat, "rows replica 1 replica 2 result")?;
+    check("godwit exec whole-db -- stat -c %u:%g:%a /run/secrets/key", "70:71:600")?;
+    let names = "tar --xattrs -c back | grep -ao -e user.mark=kept -e system.posix_acl_access | sort";
+    check(&format!("godwit cp -a whole-db:/db/marked back; {names}"), "system.posix_acl_access user.mark=kept")?;
+    check("godwit apply", "whole-db unchanged").map(drop)
+}
+
+/// The trial of each revision lasts until the file `/ok` exists.
+const RELEASED: &str = "
+name: tag
+services:
+  app: { image: app, entrypoint: [sleep, infinity], stop_signal: SIGKILL, healthcheck: { test: 'test -e /ok', retries: 999 } }
+";
+
+/// Both sites have the first image under the name, and only s1 gets the second. A copy during that release is refused.
+fn a_stale_tag_undoes_no_release(mesh: &Mesh) -> Result<()> {
+    let (first, second) = (mesh.node(1), mesh.node(2));
+    let build = |version: u8| {
+        format!(
+            "id=$(docker run -d --network none shell sh -c 'echo v{version} >/version'); docker wait $id; docker commit $id app"
+        )
+    };
+    says(first, &format!("{}; godwit deploy --site s2 --name carrier --entrypoint sleep app infinity", build(1)), "")?;
+    says(second, "docker tag $(docker inspect -f {{.Image}} $(docker ps -q --filter name=carrier)) app", "")?;
+    [first, second].iter().try_for_each(|site| site.put("/tmp/tag.yaml", RELEASED.as_bytes()))?;
+    let (apply, version) = ("godwit apply -f tag.yaml", "godwit exec tag-app cat /version");
+    let release = format!(
+        "{apply}; {}; {apply} & until {version} | grep v2; do sleep 0.2; done
+        ! godwit cp tag.yaml tag-app:/; godwit exec tag-app -- sh -c ': >/ok'; wait $!",
+        build(2)
+    );
+    says(first, &release, "tag-app is being updated")?;
+    mesh.until("s2 knows of the release", LONG, |_| says(second, "godwit history tag-app", "2 current"))?;
+    says(second, apply, "tag-app unchanged")?;
+    says(second, "! godwit update tag-app --image app", "is older than the image that runs")?;
+    says(second, &format!("{apply} --force-recreate; {apply}; {version}"), "v2").map(drop)
 }

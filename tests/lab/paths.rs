@@ -11,6 +11,7 @@ const FILES: &str = "mkdir -p data/in conf; echo seed >data/seed; chown -R 70:71
 
 /// `app` keeps bound files open.
 const PROJECT: &str = r#"
+x-godwit: { copy_paths: true }
 x-base: &base { image: cases, init: true, user: root }
 services:
   app:
@@ -91,6 +92,8 @@ fn cp_reaches_containers_and_volumes_at_another_site_within_a_tenants_limits() -
     let settings = Settings::default().with("guest_disk_mb", 16).with("api_listen", "127.0.0.1:4180");
     let project = Project::new(&settings, "")?;
     let deploy = "godwit deploy --site s2 --init --user root --entrypoint sleep";
+    project.says(&format!("! {deploy} -v ./state:/etc/state cases infinity"), "pass `--copy-paths`")?;
+    let deploy = format!("{deploy} --copy-paths");
     project.says(&format!("{deploy} --name shop-app -v ./state:/etc/state -v v:/v cases infinity"), "godwit cp")?;
     project
         .says("head -c 5M /dev/urandom >data/big; godwit cp data shop-app:/srv; godwit cp -a data/. shop-app:/v", "")?;
@@ -154,6 +157,7 @@ fn data_at_another_site_outlives_a_failed_start_a_rename_a_profile_and_down() ->
 }
 
 const DEPENDENT: &str = "
+x-godwit: { copy_paths: true }
 x-base: &base { image: cases, user: root, entrypoint: [sleep, infinity], stop_signal: SIGKILL }
 services:
   job: { <<: *base, entrypoint: [cat, /conf/a], volumes: [./conf:/conf:ro] }

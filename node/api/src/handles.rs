@@ -205,8 +205,8 @@ handles! {
         fn remove_fleet(&self, fleet: FleetId) -> Pending<()>;
         /// Asks the sites at which a fleet has failed for their own words.
         fn fleet_failures(&self, fleet: FleetId) -> Pending<Vec<FleetFailure>>;
-        /// The containers that this site's Docker runs for a project of Compose.
-        fn docker_project(&self, project: String) -> Pending<Vec<DockerContainerView>>;
+        /// The containers that this site's Docker has for a project of Compose.
+        fn docker_project(&self, project: String, with_files: bool) -> Pending<Vec<DockerContainerView>>;
         fn switch_docker_project(&self, project: String, switch: DockerSwitch) -> Pending<()>;
         /// Takes a backup of a container of this site.
         fn back_up(&self, container: ContainerId, files_only: bool) -> Pending<Download>;
@@ -217,7 +217,7 @@ handles! {
     /// A tenant's named volumes, at all sites.
     trait VolumeApi {
         /// Makes a volume at a site from the one of this site's Docker.
-        fn copy_from_docker(&self, name: String, site: Option<SiteId>) -> Pending<Receiver<ExecOutput>>;
+        fn copy_from_docker(&self, source: String, name: String, site: Option<SiteId>) -> Pending<Receiver<ExecOutput>>;
         fn list(&self, tenant: Option<TenantName>) -> Pending<VolumeList>;
         /// Moves a volume from the first site to the second.
         fn move_to(&self, tenant: Option<TenantName>, sites: (SiteId, SiteId), name: String) -> Pending<()>;

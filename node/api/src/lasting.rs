@@ -17,6 +17,9 @@ use crate::view::{ConstraintsView, Deploy, OnSiteLoss};
 /// The label with a hash of a service's settings, by which `godwit apply` knows that a container is as its file says.
 pub const DIGEST: &str = "godwit.compose.digest";
 
+/// The label with the image's name in a Compose file.
+pub const IMAGE: &str = "godwit.compose.image";
+
 /// The labels of a service whose file has `on_site_loss: wait`, and `backup_every: off`.
 pub const NO_PROTECTION: &str = "godwit.compose.no-protection";
 pub const NO_BACKUP: &str = "godwit.compose.no-backup";

@@ -115,6 +115,7 @@ impl SiteContext {
             | Activity::Registration
             | Activity::Exec
             | Activity::FileCopy
+            | Activity::FileWrite
             | Activity::Command
             | Activity::Upkeep => false,
         }

@@ -105,7 +105,7 @@ fn refused_by_criu(mesh: &Mesh, node: &Node) -> Result<()> {
 fn project(_: &Mesh, node: &Node) -> Result<()> {
     let service = json!({
         "image": "busybox", "command": "sleep 100000", "stop_grace_period": "1s", "volumes": ["./site:/site", "/unnamed"],
-        "x-godwit": { "backup_every": "1d", "backup_keep": 3 },
+        "x-godwit": { "backup_every": "1d", "backup_keep": 3, "copy_paths": true },
     });
     node.site().shell("mkdir -p /root/shop/site; echo page >/root/shop/site/f")?;
     node.site().put(json!({ "services": { "app": service } }).to_string().as_bytes(), "/root/shop/compose.yaml")?;

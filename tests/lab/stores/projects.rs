@@ -42,7 +42,7 @@ services:
     networks: [front]
     ports: ['8080:80']
     depends_on: [api]
-    x-godwit: { backup_every: 20s, on_site_loss: restart }
+    x-godwit: { backup_every: 20s, on_site_loss: restart, copy_paths: true }
   till:
     <<: *base
     command: [sleep, '100000']

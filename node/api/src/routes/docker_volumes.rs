@@ -28,8 +28,30 @@ pub(super) fn described() -> OpenApiRouter<Api> {
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 struct AtSite {
-    /// The site that is asked, or that gets the copy; this one if absent.
+    /// The site that is asked; this one if absent.
     site: Option<String>,
+}
+
+#[derive(Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+struct CopyPlace {
+    /// The site that gets the copy; this one if absent.
+    site: Option<String>,
+    /// The volume's name in Docker, if that is another.
+    from: Option<String>,
+}
+
+#[derive(Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+struct Extent {
+    /// Also list the stopped containers, and those of `docker compose run`.
+    #[serde(default)]
+    all: bool,
+    /// Also look for the files that each running container has written outside its mounts.
+    #[serde(default)]
+    files: bool,
 }
 
 /// Get the volume that a site's Docker has under this name.
@@ -51,25 +73,33 @@ async fn docker_volume(
 ///
 /// The response is streamed as in an exec session. Each item of the standard output is `[DONE, TOTAL]` in bytes, and each of the
 /// standard error a path that is left out.
-#[utoipa::path(post, path = "/v1/volumes/{volume}/docker", params(("volume" = String, Path, description = "The volume's name."), AtSite),
+#[utoipa::path(post, path = "/v1/volumes/{volume}/docker", params(("volume" = String, Path, description = "The volume's name."), CopyPlace),
     responses((status = OK, body = ExecOutput, content_type = "application/x-ndjson"), (status = "default", body = ApiProblem)))]
 async fn copy_docker_volume(
     State(api): State<Api>,
     PathParam(name): PathParam,
-    Params(at): Params<AtSite>,
+    Params(at): Params<CopyPlace>,
 ) -> Result<Response, ApiProblem> {
     let site = match &at.site {
         Some(site) => Some(api.site_named(site).await?),
         None => None,
     };
-    session(&api, futures::stream::empty().boxed(), |_| api.site.volumes.copy_from_docker(name, site)).await
+    let source = at.from.unwrap_or_else(|| name.clone());
+    session(&api, futures::stream::empty().boxed(), |_| api.site.volumes.copy_from_docker(source, name, site)).await
 }
 
 /// List the containers that this site's Docker runs for the project of Docker Compose with this name.
-#[utoipa::path(get, path = "/v1/projects/{project}/docker", params(("project" = String, Path, description = "The project's name.")),
+#[utoipa::path(get, path = "/v1/projects/{project}/docker", params(("project" = String, Path, description = "The project's name."), Extent),
     responses((status = OK, body = Vec<DockerContainerView>), (status = "default", body = ApiProblem)))]
-async fn docker_project(State(api): State<Api>, PathParam(name): PathParam) -> Answer<Vec<DockerContainerView>> {
-    api.site.containers.docker_project(name).within(STOP_WAIT).await.map(Json)
+async fn docker_project(
+    State(api): State<Api>,
+    PathParam(name): PathParam,
+    Params(extent): Params<Extent>,
+) -> Answer<Vec<DockerContainerView>> {
+    let wait = if extent.files { DEPLOY_WAIT } else { STOP_WAIT };
+    let mut containers = api.site.containers.docker_project(name, extent.files).within(wait).await?;
+    containers.retain(|one| extent.all || one.serves());
+    Ok(Json(containers))
 }
 
 /// Stop or start containers that this site's Docker has for a project of Docker Compose.

@@ -5,8 +5,8 @@ use utoipa::ToSchema;
 
 use crate::error::{ApiProblem, Kind};
 
-/// A running container of a project of Docker Compose.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+/// A container of a project of Docker Compose.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct DockerContainerView {
     /// Its name in Docker.
     pub name: String,
@@ -16,9 +16,35 @@ pub struct DockerContainerView {
     pub ports: Vec<String>,
     /// Its IPv4 addresses.
     pub addresses: Vec<String>,
+    /// Its number among its service's replicas.
+    pub number: u32,
+    /// Whether it does not run.
+    pub stopped: bool,
+    /// Whether `docker compose run` has made it.
+    pub one_off: bool,
+    /// Its volumes, and the binds that it can write.
+    pub mounts: Vec<DockerMountView>,
+    /// On request, the first few files with data that it has written outside its mounts, if it runs.
+    pub files: Vec<String>,
+}
+
+/// A mount of a container of Docker.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct DockerMountView {
+    /// The path in the container.
+    pub path: String,
+    /// The volume's name in Docker; absent for a bind.
+    pub volume: Option<String>,
+    /// The path on the host.
+    pub source: String,
 }
 
 impl DockerContainerView {
+    /// Whether it runs for its service.
+    pub const fn serves(&self) -> bool {
+        !self.stopped && !self.one_off
+    }
+
     /// Whether it has this host port or address.
     pub fn holds(&self, wanted: &String) -> bool {
         self.ports.contains(wanted) || self.addresses.contains(wanted)
@@ -33,6 +59,11 @@ pub struct DockerSwitch {
     pub containers: Vec<String>,
     /// Whether to start them.
     pub on: bool,
+}
+
+/// Whether Docker has chosen a volume's name itself.
+pub fn is_anonymous_in_docker(volume: &str) -> bool {
+    volume.len() == 64 && volume.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
 /// A volume of Docker itself.

@@ -10,6 +10,9 @@ use super::{Deploy, Port};
 /// Begins the refusal of a change that needs a new container.
 pub const NOT_REVISABLE: &str = "an update cannot change";
 
+/// The start of the note by which a site says that it has passed over its own image of a name.
+pub const STALE_TAG: &str = "this site's image";
+
 /// A request for a container's next revision. Its name, tenant, site, clients, constraints and protection stay.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, default)]

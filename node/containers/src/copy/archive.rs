@@ -1,6 +1,6 @@
 //! Packs a tree into a tar stream, and unpacks one. The first component of each name stands for the tree's top.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::io::{self, Read, Write};
 use std::mem::ManuallyDrop;
@@ -11,6 +11,7 @@ use godwit_oci::remount::CONTENT;
 use tar::{Archive, Builder, EntryType, Header};
 
 use super::tree::{FileAttributes, FileTree, naming};
+use super::xattrs::Xattrs;
 
 /// The most bytes of an entry's headers, which `tar` holds in memory.
 const HEADERS_MAX: u64 = 64 << 10;
@@ -18,13 +19,39 @@ const HEADERS_MAX: u64 = 64 << 10;
 /// The end marker of an archive.
 pub const END: [u8; 1024] = [0; 1024];
 
-/// Returns the first few entries that are left out: devices, sockets, FIFOs, and the kernel's files.
-pub fn pack(tree: &FileTree<'_>, output: &mut dyn Write) -> io::Result<Vec<PathBuf>> {
-    pack_entries(tree, output, false).and_then(|skipped| output.write_all(&END).map(|()| skipped))
+/// The reader of an archive, which decides what the archive may hold and lack.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Recipient {
+    /// Any copy. It reads no hard links, and does without the extended attributes that are not copied.
+    Copy,
+    /// An import that is to replace the original. An extended attribute that would be lost is an error.
+    Import {
+        /// Whether the importing site sets any. One of 0.4.0 passes over them.
+        sets_xattrs: bool,
+    },
 }
 
-/// As [`pack`], without the end marker. Only an import reads hard links.
-pub fn pack_entries(tree: &FileTree<'_>, output: &mut dyn Write, keeps_hard_links: bool) -> io::Result<Vec<PathBuf>> {
+impl Recipient {
+    fn check(self, xattrs: &Xattrs, left_out: Option<String>) -> io::Result<()> {
+        match (self, left_out) {
+            (Self::Import { .. }, Some(name)) => {
+                Err(io::Error::other(format!("the attribute {name} cannot be copied")))
+            }
+            (Self::Import { sets_xattrs: false }, None) if !xattrs.is_empty() => Err(io::Error::other(
+                "it has extended attributes or an ACL, which the service's site keeps only from Godwit 0.5.0 on",
+            )),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Returns the first few entries that are left out: devices, sockets, FIFOs, and the kernel's files.
+pub fn pack(tree: &FileTree<'_>, output: &mut dyn Write) -> io::Result<Vec<PathBuf>> {
+    pack_entries(tree, output, Recipient::Copy).and_then(|skipped| output.write_all(&END).map(|()| skipped))
+}
+
+/// As [`pack`], without the end marker.
+pub fn pack_entries(tree: &FileTree<'_>, output: &mut dyn Write, recipient: Recipient) -> io::Result<Vec<PathBuf>> {
     let (top, mut first_names) = (Path::new(""), HashMap::new());
     tree.find(top)?.ok_or(rustix::io::Errno::NOENT)?;
     // A builder that is dropped ends its archive, which would then pass as complete.
@@ -36,16 +63,19 @@ pub fn pack_entries(tree: &FileTree<'_>, output: &mut dyn Write, keeps_hard_link
         if entry.metadata.is_symlink() {
             return append_symlink(&mut *builder, &mut header, &name, &entry.link()?);
         }
-        if entry.metadata.is_dir() {
-            return builder.append_data(&mut header, name, io::empty());
-        }
-        if keeps_hard_links && entry.metadata.nlink() > 1 {
+        if recipient != Recipient::Copy && entry.metadata.is_file() && entry.metadata.nlink() > 1 {
             let first = first_names.entry((entry.metadata.dev(), entry.metadata.ino())).or_insert_with(|| name.clone());
             if *first != name {
                 header.set_entry_type(EntryType::Link);
                 header.set_size(0);
                 return builder.append_link(&mut header, name, first);
             }
+        }
+        let (xattrs, left_out) = entry.xattrs()?;
+        recipient.check(&xattrs, left_out)?;
+        xattrs.append_to(&mut *builder)?;
+        if entry.metadata.is_dir() {
+            return builder.append_data(&mut header, name, io::empty());
         }
         let mut content = entry.open(false)?.take(entry.metadata.len());
         builder.append_data(&mut header, name, Whole(&mut content))
@@ -81,30 +111,37 @@ impl<R: Read> Read for Whole<'_, R> {
     }
 }
 
-/// Fails once more bytes are read than the cell allows.
-pub(super) struct Rationed<'a>(&'a mut dyn Read, &'a Cell<u64>);
+/// Fails once more bytes are read than the first cell allows, and records them while the second has a buffer.
+pub(super) struct Rationed<'a>(&'a mut dyn Read, &'a Cell<u64>, &'a RefCell<Option<Vec<u8>>>);
 
 impl Read for Rationed<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let length = self.0.read(buffer)?;
         let left = self.1.get().checked_sub(length as u64);
         self.1.set(left.ok_or_else(|| io::Error::other("a header of the archive is too long"))?);
+        if let Some(recorded) = self.2.borrow_mut().as_mut() {
+            recorded.extend_from_slice(&buffer[..length]);
+        }
         Ok(length)
     }
 }
 
-/// Visits the entries of an archive, and fails unless it has its end marker.
+/// Visits the entries of an archive with their extended attributes, and fails unless it has its end marker.
 pub(super) fn each_entry(
     input: &mut dyn Read,
-    mut visit: impl FnMut(&mut tar::Entry<'_, Rationed<'_>>) -> io::Result<()>,
+    mut visit: impl FnMut(&mut tar::Entry<'_, Rationed<'_>>, &Xattrs) -> io::Result<()>,
 ) -> io::Result<()> {
-    let ration = Cell::new(HEADERS_MAX);
-    let mut archive = Archive::new(Rationed(input, &ration));
+    let (ration, headers) = (Cell::new(HEADERS_MAX), RefCell::new(Some(Vec::new())));
+    let mut archive = Archive::new(Rationed(input, &ration, &headers));
     for entry in archive.entries()? {
         let mut entry = entry?;
         ration.set(entry.size());
-        visit(&mut entry)?;
+        let xattrs = Xattrs::of_headers(&headers.take().unwrap_or_default())?;
+        visit(&mut entry, &xattrs)?;
+        // Only padding may lie between an entry and the next one's headers.
+        io::copy(&mut entry, &mut io::sink())?;
         ration.set(HEADERS_MAX);
+        headers.replace(Some(Vec::new()));
     }
     // The second block of the end marker. `tar` takes the end of its input for the end of the archive.
     archive.into_inner().read_exact(&mut [0; 512])
@@ -120,41 +157,45 @@ pub(super) fn attributes(header: &Header) -> io::Result<FileAttributes> {
     Ok(FileAttributes { mode: header.mode()?, owner, modified: header.mtime()? })
 }
 
-/// Without `keeps_owners` an entry gets the owner of the one that it replaces, or else of its directory, and no setuid bit.
+/// Without `keeps_owners` an entry gets the owner of the one that it replaces, or else of its directory, and neither a setuid bit
+/// nor extended attributes.
 pub fn unpack(input: &mut dyn Read, tree: &FileTree<'_>, keeps_owners: bool) -> io::Result<()> {
     let mut closed = Vec::new();
-    each_entry(input, |entry| {
-        let path = below_top(&entry.path()?);
-        let due = put(entry, tree, &path, keeps_owners).map_err(naming(&path))?;
-        closed.extend(due.map(|attributes| (path, attributes)));
+    each_entry(input, |entry, xattrs| {
+        let (path, xattrs) = (below_top(&entry.path()?), keeps_owners.then_some(xattrs));
+        let due = put(entry, tree, &path, xattrs).map_err(naming(&path))?;
+        closed.extend(due.map(|attributes| (path, attributes, xattrs.cloned())));
         Ok(())
     })?;
-    for (path, attributes) in closed.into_iter().rev() {
-        tree.find(&path)?.map_or(Ok(()), |directory| directory.set_attributes(attributes))?;
+    for (path, attributes, xattrs) in closed.into_iter().rev() {
+        tree.find(&path)?.map_or(Ok(()), |directory| directory.set_attributes(attributes, xattrs.as_ref()))?;
     }
     Ok(())
 }
 
-/// Returns the attributes of a directory that this user could not fill if it had them already.
+/// Returns the attributes of a directory that this user could not fill if it had them already. An entry keeps its owner
+/// only together with its `xattrs`.
 pub(super) fn put(
     entry: &mut tar::Entry<'_, impl Read>,
     tree: &FileTree<'_>,
     path: &Path,
-    keeps_owners: bool,
+    xattrs: Option<&Xattrs>,
 ) -> io::Result<Option<FileAttributes>> {
     let (header, size, mode) = (entry.header(), entry.size(), entry.header().mode()?);
-    let attributes = match keeps_owners {
+    let attributes = match xattrs.is_some() {
         true => attributes(header)?,
         false => FileAttributes { mode: mode & 0o1777, owner: tree.owner_at(path)?, modified: header.mtime()? },
     };
     match header.entry_type() {
         EntryType::Directory if mode & 0o700 != 0o700 && !rustix::process::geteuid().is_root() => {
-            return Ok(tree.put_directory(path, FileAttributes { mode: 0o700, ..attributes })?.then_some(attributes));
+            return Ok(tree
+                .put_directory(path, FileAttributes { mode: 0o700, ..attributes }, None)?
+                .then_some(attributes));
         }
-        EntryType::Directory => drop(tree.put_directory(path, attributes)?),
+        EntryType::Directory => drop(tree.put_directory(path, attributes, xattrs)?),
         _ if tree.must_be_directory && path.as_os_str().is_empty() => return Err(rustix::io::Errno::NOTDIR.into()),
         EntryType::Symlink => tree.put_link(path, &entry.link_name()?.unwrap_or_default(), attributes)?,
-        EntryType::Regular => tree.put_file(path, (entry, size), attributes, |_| Ok(()))?,
+        EntryType::Regular => tree.put_file(path, (entry, size), attributes, xattrs, |_| Ok(()))?,
         _ => return Err(io::Error::other("only directories, regular files and symbolic links are copied")),
     }
     Ok(None)

@@ -91,20 +91,20 @@ pub(crate) fn unpack_all(options: &RunOptions, volumes: &[String], binds: &[(Pat
 
 fn unpack(content: &str, place: &Path, total: &mut Unpacked) -> io::Result<FileTree<'static>> {
     let (tree, archive) = (FileTree::local(place, None)?, BASE64.decode(content.as_bytes()).map_err(io::Error::other)?);
-    each_entry(&mut GzDecoder::new(&archive[..]), |entry| {
+    each_entry(&mut GzDecoder::new(&archive[..]), |entry, _| {
         let (path, size, given) = (below_top(&entry.path()?), entry.size(), attributes(entry.header())?);
         let kept = FileAttributes { mode: given.mode & 0o777, modified: now().0 / 1000, ..given };
         total.charge(size)?;
         match entry.header().entry_type() {
-            EntryType::Directory => tree.put_directory(&path, kept).map(drop),
+            EntryType::Directory => tree.put_directory(&path, kept, None).map(drop),
             // The engine would bind the target of a link on the host.
             _ if path.as_os_str().is_empty() => Err(io::ErrorKind::NotADirectory.into()),
             EntryType::Symlink => tree.put_link(&path, &entry.link_name()?.unwrap_or_default(), kept),
-            EntryType::Regular => tree.put_file(&path, (entry, size), kept, |_| Ok(())),
+            EntryType::Regular => tree.put_file(&path, (entry, size), kept, None, |_| Ok(())),
             _ => Err(unsupported()),
         }
     })?;
-    tree.put_directory(Path::new(""), MOUNT_POINT)?;
+    tree.put_directory(Path::new(""), MOUNT_POINT, None)?;
     Ok(tree)
 }
 
@@ -124,8 +124,10 @@ fn make_mount_point(tree: &FileTree<'_>, path: &Path, is_file: bool) -> io::Resu
         made.push(part);
         match tree.find(&made)? {
             Some(_) => {}
-            None if is_file && made == path => tree.put_file(path, (&mut io::empty(), 0), MOUNT_POINT, |_| Ok(()))?,
-            None => drop(tree.put_directory(&made, MOUNT_POINT)?),
+            None if is_file && made == path => {
+                tree.put_file(path, (&mut io::empty(), 0), MOUNT_POINT, None, |_| Ok(()))?
+            }
+            None => drop(tree.put_directory(&made, MOUNT_POINT, None)?),
         }
     }
     Ok(())

@@ -24,6 +24,7 @@ use serde::{Deserialize, Serialize};
 
 use super::archive::Whole;
 use super::tree::{Budget, FileAttributes, FileRoot, FileTree, TreeEntry, naming};
+use super::xattrs::Xattrs;
 
 /// The manifest of the last fill, beside the content.
 const APPLIED: &str = "applied.json";
@@ -65,6 +66,9 @@ enum FileContent {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
     entries: BTreeMap<RawPath, (FileContent, FileAttributes)>,
+    /// The extended attributes of the entries that have any. An entry gets them when its content is written.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    xattrs: BTreeMap<RawPath, Xattrs>,
     /// The paths in it over which other volumes are mounted.
     nested: Vec<RawPath>,
     /// Whether no container can write the volume, which then follows every deletion within the path.
@@ -151,6 +155,8 @@ impl Manifest {
         let tree = FileTree::local(source, None)?;
         let skipped = tree.walk(Path::new(""), nested, |path, entry| {
             manifest.entries.insert(RawPath(path.to_owned()), (content_of(&tree, entry)?, entry.attributes()));
+            let xattrs = Some(entry.xattrs()?.0).filter(|xattrs| !xattrs.is_empty());
+            manifest.xattrs.extend(xattrs.map(|xattrs| (RawPath(path.to_owned()), xattrs)));
             Ok(())
         })?;
         Ok((manifest, skipped))
@@ -204,10 +210,10 @@ pub fn fill(volume: &FileRoot, input: &mut dyn BufRead, bytes_max: u64, budget: 
     if sent != steps.plan.needed {
         return Err(changed());
     }
-    steps.carry_out(&volume.entry(CONTENT, budget)?.locked(), input)?;
+    steps.carry_out(&volume.entry(CONTENT, budget)?.locked(), &host, input)?;
     let (record, json) = (volume.entry(APPLIED, budget)?.locked(), serde_json::to_vec(&host)?);
     let attributes = FileAttributes { mode: 0o600, owner: (0, 0), modified: godwit_options::clock::system().0 / 1000 };
-    record.put_file(Path::new(""), (&mut &json[..], json.len() as u64), attributes, |_| record.sync())?;
+    record.put_file(Path::new(""), (&mut &json[..], json.len() as u64), attributes, None, |_| record.sync())?;
     volume.directory.sync_all().map(|()| steps.plan)
 }
 
@@ -311,22 +317,25 @@ impl FillSteps {
         Ok(is_planned || tree.find(above)?.is_some_and(|entry| entry.metadata.is_dir()))
     }
 
-    fn carry_out(&self, tree: &FileTree<'_>, contents: &mut dyn Read) -> io::Result<()> {
+    fn carry_out(&self, tree: &FileTree<'_>, host: &Manifest, contents: &mut dyn Read) -> io::Result<()> {
         let expect = |path: &Path, seen: &Version| {
             if version(tree.find(path)?.as_ref()) == *seen { Ok(()) } else { Err(changed()) }
         };
         for (RawPath(path), seen) in self.removals.iter().rev() {
             expect(path, seen).and_then(|()| tree.remove(path)).map_err(naming(path))?;
         }
-        for (RawPath(path), (content, attributes, seen)) in &self.writes {
+        // Where the host has no ACL at all, an entry inherits one that a container has set.
+        let none = (!host.xattrs.is_empty()).then(Xattrs::default);
+        for (key @ RawPath(path), (content, attributes, seen)) in &self.writes {
+            let xattrs = host.xattrs.get(key).or(none.as_ref());
             match content {
-                None => tree.find(path)?.map_or(Ok(()), |entry| entry.set_attributes(*attributes)),
-                Some(FileContent::Directory) => tree.put_directory(path, *attributes).map(drop),
+                None => tree.find(path)?.map_or(Ok(()), |entry| entry.set_attributes(*attributes, None)),
+                Some(FileContent::Directory) => tree.put_directory(path, *attributes, xattrs).map(drop),
                 Some(FileContent::Link(to)) => {
                     expect(path, seen).and_then(|()| tree.put_link(path, &to.0, *attributes))
                 }
                 Some(FileContent::File(size, hash)) => {
-                    tree.put_file(path, (&mut *contents, *size), *attributes, |got| {
+                    tree.put_file(path, (&mut *contents, *size), *attributes, xattrs, |got| {
                         if got.to_string() == *hash { expect(path, seen) } else { Err(changed()) }
                     })
                 }

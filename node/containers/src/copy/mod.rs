@@ -12,5 +12,6 @@ pub mod scratch;
 mod tests;
 mod tree;
 pub mod volume;
+mod xattrs;
 
 pub use tree::{Budget, FileRoot, FileTree};

@@ -193,3 +193,35 @@ fn an_import_replaces_a_volume_only_on_request_and_keeps_the_former() {
     scene.import(true).unwrap();
     assert_eq!(scene.run("cat v/new.*/f v/new/d/e/f; ls -A v | wc -l"), "1 2 2");
 }
+
+/// An ACL that lets the user 10 read. That id is a newline.
+fn acl() -> Vec<u8> {
+    let entries = [(1_u16, 7_u16, u32::MAX), (2, 5, 10), (4, 0, u32::MAX), (0x10, 5, u32::MAX), (0x20, 0, u32::MAX)];
+    let bytes =
+        entries.map(|(tag, rights, id)| [&tag.to_le_bytes()[..], &rights.to_le_bytes(), &id.to_le_bytes()].concat());
+    [2_u32.to_le_bytes().to_vec(), bytes.concat()].concat()
+}
+
+#[test]
+fn extended_attributes_and_acls_survive_each_kind_of_copy() {
+    let long = "x".repeat(120);
+    let scene = Scene::new(&format!("mkdir -p h/d; echo 1 | tee h/{long} h/d/plain"));
+    let at = |path: &str| scene.0.path().join(path);
+    xattr::set(at("h").join(&long), "user.a=b", b"one\n\ntwo").unwrap();
+    xattr::set(at("h").join(&long), "system.posix_acl_access", &acl()).unwrap();
+    xattr::set(at("h/d"), "system.posix_acl_default", &acl()).unwrap();
+    let listing = |top: &str| [&long, "d", "d/plain"].map(|path| xattrs::Xattrs::read(&at(top).join(path)).unwrap().0);
+
+    let (host, mut packed) = (FileTree::local(&at("h"), None).unwrap(), Vec::new());
+    archive::pack(&host, &mut packed).unwrap();
+    archive::unpack(&mut &packed[..], &FileTree::local(&at("copy"), None).unwrap(), true).unwrap();
+    volume::to_user(&mut &packed[..], &mut std::fs::File::create(at("b.tar")).unwrap()).unwrap();
+    scene.run("tar --xattrs --xattrs-include='*' -xpf b.tar -C outside; tar --xattrs -cf a.tar -C h .");
+    scene.import(false).unwrap();
+    scene.fill_after("");
+    for top in ["copy", "v/new", "v/content"] {
+        assert_eq!(listing(top), listing("h"), "{top}");
+    }
+    assert_eq!(listing("outside")[..2], listing("h")[..2]);
+    archive::pack_entries(&host, &mut io::sink(), archive::Recipient::Import { sets_xattrs: false }).unwrap_err();
+}

@@ -17,6 +17,8 @@ use rustix::fs::{
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 
+use super::xattrs::Xattrs;
+
 /// The bytes that are read, charged and written at once.
 const CHUNK: usize = 64 << 10;
 
@@ -201,14 +203,19 @@ impl TreeEntry {
         }
     }
 
-    pub fn set_attributes(&self, attributes: FileAttributes) -> io::Result<()> {
-        attributes.set_on(&self.handle)
+    /// See [`Xattrs::read`]. A symbolic link has none that are copied.
+    pub fn xattrs(&self) -> io::Result<(Xattrs, Option<String>)> {
+        if self.metadata.is_symlink() { Ok(Default::default()) } else { Xattrs::read(&reopened(&self.handle)) }
+    }
+
+    pub fn set_attributes(&self, attributes: FileAttributes, xattrs: Option<&Xattrs>) -> io::Result<()> {
+        attributes.set_on(&self.handle, xattrs)
     }
 }
 
 impl FileAttributes {
-    /// Sets the mode, and as root the owner.
-    fn set_on(self, file: &File) -> io::Result<()> {
+    /// Sets the mode, any extended attributes, and as root the owner. The owner comes first, since its change clears capabilities.
+    fn set_on(self, file: &File, xattrs: Option<&Xattrs>) -> io::Result<()> {
         if rustix::process::geteuid().is_root() {
             let (user, group) = (Some(self.owner.0.into()), Some(self.owner.1.into()));
             nix::unistd::fchownat(file, "", user, group, nix::fcntl::AtFlags::AT_EMPTY_PATH)?;
@@ -216,12 +223,13 @@ impl FileAttributes {
         if file.metadata()?.is_symlink() {
             return Ok(());
         }
+        xattrs.map_or(Ok(()), |xattrs| xattrs.set_on(&reopened(file)))?;
         fs::set_permissions(reopened(file), Permissions::from_mode(self.mode & 0o7777))
     }
 
-    fn finish(self, file: &File) -> io::Result<()> {
+    fn finish(self, file: &File, xattrs: Option<&Xattrs>) -> io::Result<()> {
         file.set_modified(UNIX_EPOCH.checked_add(Duration::from_secs(self.modified)).unwrap_or(UNIX_EPOCH))?;
-        self.set_on(file)
+        self.set_on(file, xattrs)
     }
 }
 
@@ -313,7 +321,12 @@ impl FileTree<'_> {
     }
 
     /// Makes a directory, and returns whether it is new. One that exists stays as it is.
-    pub(super) fn put_directory(&self, path: &Path, attributes: FileAttributes) -> io::Result<bool> {
+    pub(super) fn put_directory(
+        &self,
+        path: &Path,
+        attributes: FileAttributes,
+        xattrs: Option<&Xattrs>,
+    ) -> io::Result<bool> {
         match self.find(path)? {
             Some(found) if found.metadata.is_dir() => return Ok(false),
             Some(_) => return Err(io::Error::other("a file or a link is in the place of the directory")),
@@ -321,7 +334,7 @@ impl FileTree<'_> {
         }
         self.replace(path, |above, name| {
             mkdirat(above, name, Mode::RWXU)?;
-            attributes.set_on(&beneath(above, name, OFlags::DIRECTORY)?).map(|()| true)
+            attributes.set_on(&beneath(above, name, OFlags::DIRECTORY)?, xattrs).map(|()| true)
         })
         .map(|()| true)
     }
@@ -332,7 +345,7 @@ impl FileTree<'_> {
         }
         self.replace(path, |above, name| {
             symlinkat(target, above, name)?;
-            attributes.set_on(&beneath(above, name, OFlags::NOFOLLOW)?).map(|()| true)
+            attributes.set_on(&beneath(above, name, OFlags::NOFOLLOW)?, None).map(|()| true)
         })
     }
 
@@ -350,6 +363,7 @@ impl FileTree<'_> {
         path: &Path,
         (content, size): (&mut dyn Read, u64),
         attributes: FileAttributes,
+        xattrs: Option<&Xattrs>,
         approve: impl FnOnce(blake3::Hash) -> io::Result<()>,
     ) -> io::Result<()> {
         let overwrite = |old: TreeEntry, content: &mut dyn Read| {
@@ -357,7 +371,7 @@ impl FileTree<'_> {
             (self.budget)(&file, size)?;
             file.set_len(0)?;
             self.write(&file, content, size)?;
-            attributes.finish(&file).and_then(|()| file.sync_all())
+            attributes.finish(&file, xattrs).and_then(|()| file.sync_all())
         };
         let old = match self.find(path)? {
             // A rename from outside of the container's mount namespace would detach the mount.
@@ -370,7 +384,7 @@ impl FileTree<'_> {
             approve(self.write(&new, content, size)?)?;
             match old.filter(|_| self.is_bound && path.as_os_str().is_empty()) {
                 Some(old) => new.rewind().and_then(|()| overwrite(old, &mut new)).map(|()| false),
-                None => attributes.finish(&new).map(|()| true),
+                None => attributes.finish(&new, xattrs).map(|()| true),
             }
         })
     }

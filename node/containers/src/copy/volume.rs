@@ -16,6 +16,7 @@ use tar::{Builder, Entry, EntryType, Header};
 
 use super::archive::{self, each_entry};
 use super::tree::{Budget, DEPTH_MAX, FileAttributes, FileRoot, FileTree, naming};
+use super::xattrs::Xattrs;
 
 const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 
@@ -59,7 +60,7 @@ fn convert(
     };
     // A builder that is dropped ends its archive, which would then pass as complete.
     let mut builder = ManuallyDrop::new(Builder::new(output));
-    each_entry(input, |entry| {
+    each_entry(input, |entry, xattrs| {
         let written = entry.path()?.into_owned();
         match entry.header().entry_type() {
             EntryType::XGlobalHeader => {}
@@ -67,6 +68,7 @@ fn convert(
             _ => {
                 let (mut header, name) = (plain_header(entry).map_err(naming(&written))?, renamed(&written)?);
                 let link = entry.link_name()?.unwrap_or_default().into_owned();
+                xattrs.append_to(&mut *builder)?;
                 match header.entry_type() {
                     EntryType::Directory => builder.append_data(&mut header, name, io::empty())?,
                     _ if name == Path::new(top) => {
@@ -141,10 +143,10 @@ impl StagedVolume {
     /// Unpacks a site's archive, and gives the volume its name. If it `replaces` another, that one becomes `NAME.TIME`.
     pub fn import(&self, input: &mut dyn Read, replaces: bool, budget: Budget<'_>) -> io::Result<()> {
         let tree = FileRoot::open(&self.directory, false)?.entry(CONTENT, budget)?;
-        tree.put_directory(Path::new(""), IMPLIED)?;
-        each_entry(input, |entry| {
+        tree.put_directory(Path::new(""), IMPLIED, None)?;
+        each_entry(input, |entry, xattrs| {
             let path = archive::below_top(&entry.path()?);
-            put(entry, &tree, &path).map_err(naming(&path))
+            put(entry, &tree, &path, xattrs).map_err(naming(&path))
         })?;
         tree.sync()?;
         let rename = |from: &Path, to: &Path| renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE);
@@ -170,18 +172,18 @@ impl Drop for StagedVolume {
 }
 
 /// Unlike a copy, an archive may have hard links, and may list a directory after its content or not at all.
-fn put(entry: &mut Entry<'_, impl Read>, tree: &FileTree<'_>, path: &Path) -> io::Result<()> {
+fn put(entry: &mut Entry<'_, impl Read>, tree: &FileTree<'_>, path: &Path, xattrs: &Xattrs) -> io::Result<()> {
     if path.components().count() > DEPTH_MAX {
         return Err(io::Error::other(format!("directories are nested more than {DEPTH_MAX} deep")));
     }
     let mut above = PathBuf::new();
     for part in path.parent().into_iter().flatten() {
         above.push(part);
-        tree.put_directory(&above, IMPLIED)?;
+        tree.put_directory(&above, IMPLIED, None)?;
     }
     match (entry.header().entry_type(), tree.find(path)?.filter(|found| found.metadata.is_dir())) {
-        (EntryType::Directory, Some(found)) => found.set_attributes(archive::attributes(entry.header())?),
+        (EntryType::Directory, Some(found)) => found.set_attributes(archive::attributes(entry.header())?, Some(xattrs)),
         (EntryType::Link, _) => tree.put_hard_link(path, &archive::below_top(&entry.link_name()?.unwrap_or_default())),
-        _ => archive::put(entry, tree, path, true).map(drop),
+        _ => archive::put(entry, tree, path, Some(xattrs)).map(drop),
     }
 }

@@ -77,6 +77,8 @@ listed! {
         Waking,
         Exec,
         FileCopy,
+        /// A copy into the container.
+        FileWrite,
         /// Any other command that uses the container, such as a start.
         Command,
         /// The site's drain has no time left for moves, and keeps its containers stopped or asleep.

@@ -25,8 +25,10 @@ listed! {
         Wake,
         /// `godwit exec`.
         Exec,
-        /// `godwit cp`.
+        /// `godwit cp` out of the container.
         CopyFiles,
+        /// `godwit cp` into the container, or a fill of one of its volumes.
+        WriteFiles,
         /// The checkpoint of a backup, or `godwit checkpoint`.
         BackUp,
         /// A restore that replaces the container.
@@ -125,6 +127,7 @@ impl Request {
             Self::Sleep | Self::IdleSleep | Self::ShutdownSleep => Activity::FallingAsleep,
             Self::Exec => Activity::Exec,
             Self::CopyFiles => Activity::FileCopy,
+            Self::WriteFiles => Activity::FileWrite,
             Self::Restore => Activity::Restore,
         }
     }

@@ -50,16 +50,16 @@ pub fn decide(request: Request, activity: Activity, is_own: bool) -> Decision {
     let own = |decision| if is_own { decision } else { Go };
     match activity {
         Activity::Ban => match request {
-            Start | Remove | ForceRemove | Update | StartFirst | Migrate | Sleep | Wake | Exec | CopyFiles | BackUp
-            | Restore | Protect | IdleSleep => Refuse,
+            Start | Remove | ForceRemove | Update | StartFirst | Migrate | Sleep | Wake | Exec | CopyFiles
+            | WriteFiles | BackUp | Restore | Protect | IdleSleep => Refuse,
             Stop | Join | TerminatePod | Offer | MoveStopped | ShutdownSleep | Thaw | KeepAwake | PolicyStart
             | JobRun | Revive | Readdress | Reconcile | Access | Draft | ReportPod | HealthCheck | TendJob
             | TendPod | JudgeExit | JudgeTrial | FleetUpdate | CopyToStandby | TrackPages | TendVolume | AutoStart
             | RecordExit => Go,
         },
         Activity::Startup => match request {
-            Start | Remove | ForceRemove | Update | StartFirst | Migrate | Sleep | Exec | CopyFiles | BackUp
-            | Restore | Protect => Refuse,
+            Start | Remove | ForceRemove | Update | StartFirst | Migrate | Sleep | Exec | CopyFiles | WriteFiles
+            | BackUp | Restore | Protect => Refuse,
             Wake | IdleSleep | PolicyStart | JobRun | JudgeExit | RecordExit => Wait,
             Stop | Join | TerminatePod | Offer | MoveStopped | ShutdownSleep | Thaw | KeepAwake | Revive
             | Readdress | Reconcile | Access | Draft | ReportPod | HealthCheck | TendJob | TendPod | JudgeTrial
@@ -67,10 +67,9 @@ pub fn decide(request: Request, activity: Activity, is_own: bool) -> Decision {
         },
         Activity::Elsewhere => match request {
             Start | Stop | Remove | ForceRemove | Update | StartFirst | Migrate | Sleep | Wake | Exec | CopyFiles
-            | BackUp | Restore | Protect | Join | TerminatePod | Offer | IdleSleep | ShutdownSleep | Thaw
-            | PolicyStart | JobRun | Revive | Access | HealthCheck | TendJob | TendPod | JudgeExit | JudgeTrial => {
-                Refuse
-            }
+            | WriteFiles | BackUp | Restore | Protect | Join | TerminatePod | Offer | IdleSleep | ShutdownSleep
+            | Thaw | PolicyStart | JobRun | Revive | Access | HealthCheck | TendJob | TendPod | JudgeExit
+            | JudgeTrial => Refuse,
             MoveStopped | KeepAwake | Readdress | Reconcile | Draft | ReportPod | FleetUpdate | CopyToStandby
             | TrackPages | TendVolume | AutoStart | RecordExit => Go,
         },
@@ -78,14 +77,14 @@ pub fn decide(request: Request, activity: Activity, is_own: bool) -> Decision {
             Stop | Remove | ForceRemove | Update | StartFirst | Migrate | Sleep | Restore | TerminatePod => {
                 First(Step::Withdraw)
             }
-            Start | Wake | Exec | CopyFiles | BackUp | Protect | Join | Offer | MoveStopped | IdleSleep
-            | ShutdownSleep | Thaw | KeepAwake | PolicyStart | JobRun | Revive | Readdress | Reconcile | Access
-            | Draft | ReportPod | HealthCheck | TendJob | TendPod | JudgeExit | JudgeTrial | FleetUpdate
+            Start | Wake | Exec | CopyFiles | WriteFiles | BackUp | Protect | Join | Offer | MoveStopped
+            | IdleSleep | ShutdownSleep | Thaw | KeepAwake | PolicyStart | JobRun | Revive | Readdress | Reconcile
+            | Access | Draft | ReportPod | HealthCheck | TendJob | TendPod | JudgeExit | JudgeTrial | FleetUpdate
             | CopyToStandby | TrackPages | TendVolume | AutoStart | RecordExit => Go,
         },
         Activity::Handoff => match request {
-            Start | Stop | Remove | ForceRemove | Update | StartFirst | Migrate | Sleep | Exec | CopyFiles | BackUp
-            | Restore | Protect | Join | TerminatePod | ShutdownSleep | Access => Refuse,
+            Start | Stop | Remove | ForceRemove | Update | StartFirst | Migrate | Sleep | Exec | CopyFiles
+            | WriteFiles | BackUp | Restore | Protect | Join | TerminatePod | ShutdownSleep | Access => Refuse,
             Wake | Offer | IdleSleep | Thaw | PolicyStart | JobRun | Revive | HealthCheck | TendJob | TendPod
             | JudgeExit | JudgeTrial | TrackPages => Wait,
             MoveStopped | KeepAwake | Readdress | Reconcile | Draft | ReportPod | FleetUpdate | CopyToStandby
@@ -93,16 +92,16 @@ pub fn decide(request: Request, activity: Activity, is_own: bool) -> Decision {
         },
         // A stop ends a post-copy whose source is gone.
         Activity::Arrival => match request {
-            Start | Remove | ForceRemove | Update | StartFirst | Sleep | Exec | CopyFiles | BackUp | Restore
-            | Protect | Join | TerminatePod | ShutdownSleep | Access => Refuse,
+            Start | Remove | ForceRemove | Update | StartFirst | Sleep | Exec | CopyFiles | WriteFiles | BackUp
+            | Restore | Protect | Join | TerminatePod | ShutdownSleep | Access => Refuse,
             Migrate | Wake | Offer | IdleSleep | Thaw | PolicyStart | JobRun | Revive | HealthCheck | TendJob
             | TendPod | JudgeExit | JudgeTrial | TrackPages => Wait,
             Stop | MoveStopped | KeepAwake | Readdress | Reconcile | Draft | ReportPod | FleetUpdate
             | CopyToStandby | TendVolume | AutoStart | RecordExit => Go,
         },
         Activity::Frozen => match request {
-            Start | Stop | Remove | ForceRemove | Update | StartFirst | Sleep | Exec | CopyFiles | BackUp | Restore
-            | Protect | Join | TerminatePod | ShutdownSleep | Access => Refuse,
+            Start | Stop | Remove | ForceRemove | Update | StartFirst | Sleep | Exec | CopyFiles | WriteFiles
+            | BackUp | Restore | Protect | Join | TerminatePod | ShutdownSleep | Access => Refuse,
             Migrate | Wake | Offer | IdleSleep | Thaw | PolicyStart | JobRun | Revive | HealthCheck | TendJob
             | TendPod | JudgeExit | JudgeTrial => Wait,
             MoveStopped | KeepAwake | Readdress | Reconcile | Draft | ReportPod | FleetUpdate | CopyToStandby
@@ -110,8 +109,8 @@ pub fn decide(request: Request, activity: Activity, is_own: bool) -> Decision {
         },
         // A container that does not come up may be removed or replaced.
         Activity::Takeover => match request {
-            Start | Stop | Update | StartFirst | Migrate | Sleep | Exec | CopyFiles | BackUp | Protect | Join
-            | TerminatePod | ShutdownSleep | Access => Refuse,
+            Start | Stop | Update | StartFirst | Migrate | Sleep | Exec | CopyFiles | WriteFiles | BackUp | Protect
+            | Join | TerminatePod | ShutdownSleep | Access => Refuse,
             Wake | Offer | IdleSleep | Thaw | PolicyStart | JobRun | Revive | ReportPod | HealthCheck | TendJob
             | TendPod | JudgeExit | JudgeTrial => Wait,
             Remove | ForceRemove | Restore | MoveStopped | KeepAwake | Readdress | Reconcile | Draft | FleetUpdate
@@ -119,31 +118,31 @@ pub fn decide(request: Request, activity: Activity, is_own: bool) -> Decision {
         },
         Activity::HandoffEnd => match request {
             Migrate | Wake | Offer | JobRun => Wait,
-            Start | Stop | Remove | ForceRemove | Update | StartFirst | Sleep | Exec | CopyFiles | BackUp | Restore
-            | Protect | Join | TerminatePod | MoveStopped | IdleSleep | ShutdownSleep | Thaw | KeepAwake
-            | PolicyStart | Revive | Readdress | Reconcile | Access | Draft | ReportPod | HealthCheck | TendJob
-            | TendPod | JudgeExit | JudgeTrial | FleetUpdate | CopyToStandby | TrackPages | TendVolume | AutoStart
-            | RecordExit => Go,
+            Start | Stop | Remove | ForceRemove | Update | StartFirst | Sleep | Exec | CopyFiles | WriteFiles
+            | BackUp | Restore | Protect | Join | TerminatePod | MoveStopped | IdleSleep | ShutdownSleep | Thaw
+            | KeepAwake | PolicyStart | Revive | Readdress | Reconcile | Access | Draft | ReportPod | HealthCheck
+            | TendJob | TendPod | JudgeExit | JudgeTrial | FleetUpdate | CopyToStandby | TrackPages | TendVolume
+            | AutoStart | RecordExit => Go,
         },
         Activity::PendingChange => match request {
             Migrate => Refuse,
             Offer => Wait,
-            Start | Stop | Remove | ForceRemove | Update | StartFirst | Sleep | Wake | Exec | CopyFiles | BackUp
-            | Restore | Protect | Join | TerminatePod | MoveStopped | IdleSleep | ShutdownSleep | Thaw | KeepAwake
-            | PolicyStart | JobRun | Revive | Readdress | Reconcile | Access | Draft | ReportPod | HealthCheck
-            | TendJob | TendPod | JudgeExit | JudgeTrial | FleetUpdate | CopyToStandby | TrackPages | TendVolume
-            | AutoStart | RecordExit => Go,
+            Start | Stop | Remove | ForceRemove | Update | StartFirst | Sleep | Wake | Exec | CopyFiles
+            | WriteFiles | BackUp | Restore | Protect | Join | TerminatePod | MoveStopped | IdleSleep
+            | ShutdownSleep | Thaw | KeepAwake | PolicyStart | JobRun | Revive | Readdress | Reconcile | Access
+            | Draft | ReportPod | HealthCheck | TendJob | TendPod | JudgeExit | JudgeTrial | FleetUpdate
+            | CopyToStandby | TrackPages | TendVolume | AutoStart | RecordExit => Go,
         },
         Activity::Restore => match request {
-            Start | Stop | Remove | ForceRemove | Update | StartFirst | Migrate | Sleep | Exec | CopyFiles | BackUp
-            | Restore | Protect | Join | TerminatePod | ShutdownSleep | Draft => Refuse,
+            Start | Stop | Remove | ForceRemove | Update | StartFirst | Migrate | Sleep | Exec | CopyFiles
+            | WriteFiles | BackUp | Restore | Protect | Join | TerminatePod | ShutdownSleep | Draft => Refuse,
             Offer | IdleSleep | PolicyStart | JobRun | Revive | Readdress | JudgeTrial => Wait,
             Wake | MoveStopped | Thaw | KeepAwake | Reconcile | Access | ReportPod | HealthCheck | TendJob
             | TendPod | JudgeExit | FleetUpdate | CopyToStandby | TrackPages | TendVolume | AutoStart | RecordExit => {
                 Go
             }
         },
-        // Another member's rollback may need the volumes that a removal would leave.
+        // Another member's rollback may need the volumes that a removal would leave. Either outcome drops one of the two layers.
         Activity::Update => match request {
             Start | Update | StartFirst => own(Refuse),
             Stop => own(First(Step::Cancel)),
@@ -157,7 +156,9 @@ pub fn decide(request: Request, activity: Activity, is_own: bool) -> Decision {
             }
             Restore => First(Step::Cancel),
             Offer | IdleSleep => Wait,
-            PolicyStart | JobRun | Revive | Readdress | TendJob | TendPod | JudgeExit | RecordExit => own(Wait),
+            WriteFiles | PolicyStart | JobRun | Revive | Readdress | TendJob | TendPod | JudgeExit | RecordExit => {
+                own(Wait)
+            }
             Wake | Exec | CopyFiles | Protect | Join | TerminatePod | MoveStopped | Thaw | KeepAwake | Reconcile
             | Access | Draft | ReportPod | HealthCheck | JudgeTrial | FleetUpdate | CopyToStandby | TrackPages
             | TendVolume | AutoStart => Go,
@@ -167,23 +168,24 @@ pub fn decide(request: Request, activity: Activity, is_own: bool) -> Decision {
             CopyToStandby => Wait,
             TendVolume => own(Wait),
             Start | Stop | Remove | ForceRemove | Update | StartFirst | Migrate | Sleep | Wake | Exec | CopyFiles
-            | BackUp | Restore | Protect | Join | TerminatePod | Offer | MoveStopped | IdleSleep | ShutdownSleep
-            | Thaw | KeepAwake | PolicyStart | JobRun | Revive | Readdress | Reconcile | Access | Draft | ReportPod
-            | HealthCheck | TendJob | TendPod | JudgeExit | JudgeTrial | FleetUpdate | TrackPages | AutoStart
-            | RecordExit => Go,
+            | WriteFiles | BackUp | Restore | Protect | Join | TerminatePod | Offer | MoveStopped | IdleSleep
+            | ShutdownSleep | Thaw | KeepAwake | PolicyStart | JobRun | Revive | Readdress | Reconcile | Access
+            | Draft | ReportPod | HealthCheck | TendJob | TendPod | JudgeExit | JudgeTrial | FleetUpdate
+            | TrackPages | AutoStart | RecordExit => Go,
         },
         Activity::StartFirst => match request {
             Remove | ForceRemove | Update | StartFirst | Migrate | Sleep | Restore | Protect | Join | ShutdownSleep
             | Draft => Refuse,
             Offer | IdleSleep | Readdress => Wait,
+            WriteFiles => own(Wait),
             Start | Stop | Wake | Exec | CopyFiles | BackUp | TerminatePod | MoveStopped | Thaw | KeepAwake
             | PolicyStart | JobRun | Revive | Reconcile | Access | ReportPod | HealthCheck | TendJob | TendPod
             | JudgeExit | JudgeTrial | FleetUpdate | CopyToStandby | TrackPages | TendVolume | AutoStart
             | RecordExit => Go,
         },
         Activity::Registration => match request {
-            Start | Stop | Remove | ForceRemove | Update | StartFirst | Wake | Exec | CopyFiles | Restore | Join
-            | PolicyStart | JobRun | Revive | Readdress | Reconcile => own(Wait),
+            Start | Stop | Remove | ForceRemove | Update | StartFirst | Wake | Exec | CopyFiles | WriteFiles
+            | Restore | Join | PolicyStart | JobRun | Revive | Readdress | Reconcile => own(Wait),
             Migrate | Sleep | IdleSleep => Wait,
             BackUp => Refuse,
             Protect | TerminatePod | Offer | MoveStopped | ShutdownSleep | Thaw | KeepAwake | Access | Draft
@@ -191,9 +193,8 @@ pub fn decide(request: Request, activity: Activity, is_own: bool) -> Decision {
             | TrackPages | TendVolume | AutoStart | RecordExit => Go,
         },
         Activity::FallingAsleep | Activity::Waking => match request {
-            Start | Stop | Remove | ForceRemove | Update | StartFirst | Exec | CopyFiles | Join | KeepAwake => {
-                First(Step::Wake)
-            }
+            Start | Stop | Remove | ForceRemove | Update | StartFirst | Exec | CopyFiles | WriteFiles | Join
+            | KeepAwake => First(Step::Wake),
             PolicyStart | JobRun | HealthCheck | FleetUpdate => Wait,
             Migrate | Sleep | Wake | BackUp | Restore | Protect | TerminatePod | Offer | MoveStopped | IdleSleep
             | ShutdownSleep | Thaw | Revive | Readdress | Reconcile | Access | Draft | ReportPod | TendJob
@@ -201,7 +202,7 @@ pub fn decide(request: Request, activity: Activity, is_own: bool) -> Decision {
         },
         // A sleeper may save data at its stop signal. Before a removal, only the other members of its group need their memory.
         Activity::Asleep => match request {
-            Start | Stop | Update | StartFirst | Exec | CopyFiles | Join | KeepAwake => First(Step::Wake),
+            Start | Stop | Update | StartFirst | Exec | CopyFiles | WriteFiles | Join | KeepAwake => First(Step::Wake),
             Remove | ForceRemove => {
                 if is_own {
                     Go
@@ -218,53 +219,63 @@ pub fn decide(request: Request, activity: Activity, is_own: bool) -> Decision {
         Activity::Exec => match request {
             Sleep => Refuse,
             IdleSleep => Wait,
-            Start | Stop | Remove | ForceRemove | Update | StartFirst | Migrate | Wake | Exec | CopyFiles | BackUp
-            | Restore | Protect | Join | TerminatePod | Offer | MoveStopped | ShutdownSleep | Thaw | KeepAwake
-            | PolicyStart | JobRun | Revive | Readdress | Reconcile | Access | Draft | ReportPod | HealthCheck
-            | TendJob | TendPod | JudgeExit | JudgeTrial | FleetUpdate | CopyToStandby | TrackPages | TendVolume
-            | AutoStart | RecordExit => Go,
+            Start | Stop | Remove | ForceRemove | Update | StartFirst | Migrate | Wake | Exec | CopyFiles
+            | WriteFiles | BackUp | Restore | Protect | Join | TerminatePod | Offer | MoveStopped | ShutdownSleep
+            | Thaw | KeepAwake | PolicyStart | JobRun | Revive | Readdress | Reconcile | Access | Draft | ReportPod
+            | HealthCheck | TendJob | TendPod | JudgeExit | JudgeTrial | FleetUpdate | CopyToStandby | TrackPages
+            | TendVolume | AutoStart | RecordExit => Go,
         },
         // A restore would lose what is written after it has copied the files aside.
         Activity::FileCopy => match request {
             Sleep => Refuse,
             Restore | IdleSleep => Wait,
-            Start | Stop | Remove | ForceRemove | Update | StartFirst | Migrate | Wake | Exec | CopyFiles | BackUp
-            | Protect | Join | TerminatePod | Offer | MoveStopped | ShutdownSleep | Thaw | KeepAwake | PolicyStart
-            | JobRun | Revive | Readdress | Reconcile | Access | Draft | ReportPod | HealthCheck | TendJob
-            | TendPod | JudgeExit | JudgeTrial | FleetUpdate | CopyToStandby | TrackPages | TendVolume | AutoStart
-            | RecordExit => Go,
+            Start | Stop | Remove | ForceRemove | Update | StartFirst | Migrate | Wake | Exec | CopyFiles
+            | WriteFiles | BackUp | Protect | Join | TerminatePod | Offer | MoveStopped | ShutdownSleep | Thaw
+            | KeepAwake | PolicyStart | JobRun | Revive | Readdress | Reconcile | Access | Draft | ReportPod
+            | HealthCheck | TendJob | TendPod | JudgeExit | JudgeTrial | FleetUpdate | CopyToStandby | TrackPages
+            | TendVolume | AutoStart | RecordExit => Go,
+        },
+        // The rest of the copy would go to a layer that is dropped.
+        Activity::FileWrite => match request {
+            Sleep => Refuse,
+            Restore | IdleSleep => Wait,
+            Update | StartFirst | Readdress => own(Wait),
+            Start | Stop | Remove | ForceRemove | Migrate | Wake | Exec | CopyFiles | WriteFiles | BackUp | Protect
+            | Join | TerminatePod | Offer | MoveStopped | ShutdownSleep | Thaw | KeepAwake | PolicyStart | JobRun
+            | Revive | Reconcile | Access | Draft | ReportPod | HealthCheck | TendJob | TendPod | JudgeExit
+            | JudgeTrial | FleetUpdate | CopyToStandby | TrackPages | TendVolume | AutoStart | RecordExit => Go,
         },
         Activity::Command => match request {
             Sleep | IdleSleep => Wait,
-            Start | Stop | Remove | ForceRemove | Update | StartFirst | Migrate | Wake | Exec | CopyFiles | BackUp
-            | Restore | Protect | Join | TerminatePod | Offer | MoveStopped | ShutdownSleep | Thaw | KeepAwake
-            | PolicyStart | JobRun | Revive | Readdress | Reconcile | Access | Draft | ReportPod | HealthCheck
-            | TendJob | TendPod | JudgeExit | JudgeTrial | FleetUpdate | CopyToStandby | TrackPages | TendVolume
-            | AutoStart | RecordExit => Go,
+            Start | Stop | Remove | ForceRemove | Update | StartFirst | Migrate | Wake | Exec | CopyFiles
+            | WriteFiles | BackUp | Restore | Protect | Join | TerminatePod | Offer | MoveStopped | ShutdownSleep
+            | Thaw | KeepAwake | PolicyStart | JobRun | Revive | Readdress | Reconcile | Access | Draft | ReportPod
+            | HealthCheck | TendJob | TendPod | JudgeExit | JudgeTrial | FleetUpdate | CopyToStandby | TrackPages
+            | TendVolume | AutoStart | RecordExit => Go,
         },
         Activity::Deadline => match request {
             Start | Update | StartFirst | Migrate | Wake | Restore | Thaw => Refuse,
             PolicyStart | JobRun | Revive | FleetUpdate => Wait,
-            Stop | Remove | ForceRemove | Sleep | Exec | CopyFiles | BackUp | Protect | Join | TerminatePod | Offer
-            | MoveStopped | IdleSleep | ShutdownSleep | KeepAwake | Readdress | Reconcile | Access | Draft
-            | ReportPod | HealthCheck | TendJob | TendPod | JudgeExit | JudgeTrial | CopyToStandby | TrackPages
-            | TendVolume | AutoStart | RecordExit => Go,
+            Stop | Remove | ForceRemove | Sleep | Exec | CopyFiles | WriteFiles | BackUp | Protect | Join
+            | TerminatePod | Offer | MoveStopped | IdleSleep | ShutdownSleep | KeepAwake | Readdress | Reconcile
+            | Access | Draft | ReportPod | HealthCheck | TendJob | TendPod | JudgeExit | JudgeTrial | CopyToStandby
+            | TrackPages | TendVolume | AutoStart | RecordExit => Go,
         },
         Activity::Stopped => match request {
             PolicyStart | JobRun | Revive | JudgeTrial | AutoStart => own(Refuse),
             Start | Stop | Remove | ForceRemove | Update | StartFirst | Migrate | Sleep | Wake | Exec | CopyFiles
-            | BackUp | Restore | Protect | Join | TerminatePod | Offer | MoveStopped | IdleSleep | ShutdownSleep
-            | Thaw | KeepAwake | Readdress | Reconcile | Access | Draft | ReportPod | HealthCheck | TendJob
-            | TendPod | JudgeExit | FleetUpdate | CopyToStandby | TrackPages | TendVolume | RecordExit => Go,
+            | WriteFiles | BackUp | Restore | Protect | Join | TerminatePod | Offer | MoveStopped | IdleSleep
+            | ShutdownSleep | Thaw | KeepAwake | Readdress | Reconcile | Access | Draft | ReportPod | HealthCheck
+            | TendJob | TendPod | JudgeExit | FleetUpdate | CopyToStandby | TrackPages | TendVolume | RecordExit => Go,
         },
         Activity::Reboot => match request {
             MoveStopped => own(Refuse),
             PolicyStart | JobRun | TendJob | JudgeTrial => own(Wait),
             JudgeExit => Wait,
             Start | Stop | Remove | ForceRemove | Update | StartFirst | Migrate | Sleep | Wake | Exec | CopyFiles
-            | BackUp | Restore | Protect | Join | TerminatePod | Offer | IdleSleep | ShutdownSleep | Thaw
-            | KeepAwake | Revive | Readdress | Reconcile | Access | Draft | ReportPod | HealthCheck | TendPod
-            | FleetUpdate | CopyToStandby | TrackPages | TendVolume | AutoStart | RecordExit => Go,
+            | WriteFiles | BackUp | Restore | Protect | Join | TerminatePod | Offer | IdleSleep | ShutdownSleep
+            | Thaw | KeepAwake | Revive | Readdress | Reconcile | Access | Draft | ReportPod | HealthCheck
+            | TendPod | FleetUpdate | CopyToStandby | TrackPages | TendVolume | AutoStart | RecordExit => Go,
         },
         // The target would never start the container.
         Activity::Revival => match request {
@@ -272,12 +283,13 @@ pub fn decide(request: Request, activity: Activity, is_own: bool) -> Decision {
             PolicyStart | JobRun | JudgeTrial => own(Wait),
             JudgeExit => Wait,
             Start | Stop | Remove | ForceRemove | Update | StartFirst | Migrate | Sleep | Wake | Exec | CopyFiles
-            | BackUp | Restore | Protect | Join | TerminatePod | Offer | IdleSleep | ShutdownSleep | Thaw
-            | KeepAwake | Revive | Readdress | Reconcile | Access | Draft | ReportPod | HealthCheck | TendJob
-            | TendPod | FleetUpdate | CopyToStandby | TrackPages | TendVolume | AutoStart | RecordExit => Go,
+            | WriteFiles | BackUp | Restore | Protect | Join | TerminatePod | Offer | IdleSleep | ShutdownSleep
+            | Thaw | KeepAwake | Revive | Readdress | Reconcile | Access | Draft | ReportPod | HealthCheck
+            | TendJob | TendPod | FleetUpdate | CopyToStandby | TrackPages | TendVolume | AutoStart | RecordExit => Go,
         },
         Activity::FleetTurn => match request {
             IdleSleep => Wait,
+            WriteFiles => own(Wait),
             Start | Stop | Remove | ForceRemove | Update | StartFirst | Migrate | Sleep | Wake | Exec | CopyFiles
             | BackUp | Restore | Protect | Join | TerminatePod | Offer | MoveStopped | ShutdownSleep | Thaw
             | KeepAwake | PolicyStart | JobRun | Revive | Readdress | Reconcile | Access | Draft | ReportPod

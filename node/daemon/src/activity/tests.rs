@@ -108,6 +108,16 @@ fn a_container_that_is_being_replaced_neither_moves_nor_sleeps_nor_is_replaced_t
 }
 
 #[test]
+fn no_file_is_written_into_a_layer_that_is_being_replaced() {
+    for activity in [Activity::Update, Activity::StartFirst, Activity::Restore, Activity::FleetTurn] {
+        assert_ne!(decide(Request::WriteFiles, activity, true), Decision::Go, "{activity:?}");
+    }
+    for request in [Request::Update, Request::StartFirst, Request::Restore, Request::Readdress] {
+        assert_ne!(decide(request, Activity::FileWrite, true), Decision::Go, "{request:?}");
+    }
+}
+
+#[test]
 fn an_update_is_not_cancelled_for_a_request_that_is_refused() {
     let found = Request::ForceRemove.of(WEB).judge(&[WEB, SIDECAR], |_, activity| activity == Activity::Update);
     assert_eq!(found, Err(Hindrance { decision: Decision::Refuse, activity: Activity::Update, container: SIDECAR }));

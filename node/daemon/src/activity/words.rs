@@ -61,7 +61,7 @@ impl Activity {
             Self::Asleep => ("is asleep", "the end of its sleep", "`godwit wake NAME` wakes it"),
             Self::Waking => ("is waking", "the end of its sleep", LATER),
             Self::Exec => ("is in use by `godwit exec`", "the end of a command", LATER),
-            Self::FileCopy => ("is in use by `godwit cp`", "the end of a command", LATER),
+            Self::FileCopy | Self::FileWrite => ("is in use by `godwit cp`", "the end of a command", LATER),
             Self::Command | Self::Upkeep => ("is in use by another command", "the end of a command", LATER),
             Self::Deadline => (
                 "is at a site whose drain has reached its deadline",

@@ -20,7 +20,7 @@ use godwit_containers::ErrorKind;
 use godwit_containers::containers::{DiskOps, kept_volumes_dir};
 use godwit_containers::copy::volume::StagedVolume;
 use godwit_containers::copy::{Budget, FileRoot, archive, fill, lineage};
-use godwit_options::{is_path_volume, is_volume_name};
+use godwit_options::{is_path_volume, is_unnamed_of, is_volume_name};
 use godwit_protocol::ContainerId;
 use godwit_protocol::operator::Home;
 use nix::sys::statfs::{TMPFS_MAGIC, fstatfs};
@@ -79,7 +79,10 @@ fn check_fill(action: &FileAction, volume: Option<&str>) -> Result<(), ApiProble
 }
 
 fn check_import(name: &str, is_taken: bool) -> Result<(), ApiProblem> {
-    if !is_volume_name(name) {
+    // The volume for which a container has no name is kept under the container's name and a hash.
+    let is_unnamed =
+        name.rsplit_once('.').is_some_and(|(prefix, _)| is_volume_name(prefix) && is_unnamed_of(prefix, name));
+    if !is_volume_name(name) && !is_unnamed {
         return Err(ApiProblem::new(Kind::Invalid, "a volume's name has at most 63 letters, digits, `_`, `.` and `-`"));
     }
     if is_taken {
@@ -126,10 +129,12 @@ impl Commands {
         }
         // An `apply` that changes nothing does not fail for a handoff.
         let only_compares = action == FileAction::Compare;
-        let claim = self
-            .lifecycle
-            .claim(container, if only_compares { Request::KeepAwake } else { Request::CopyFiles })
-            .await?;
+        let request = match &action {
+            FileAction::Compare => Request::KeepAwake,
+            FileAction::Read { .. } => Request::CopyFiles,
+            FileAction::Write { .. } | FileAction::Fill | FileAction::Import { .. } => Request::WriteFiles,
+        };
+        let claim = self.lifecycle.claim(container, request).await?;
         let ticket = if only_compares { None } else { Some(self.ticket(claim.clone()).await?) };
         let opened = self.context.runtime.file_root(container, volume, path_of(&action)).await;
         let (root, path) = opened.map_err(|error| match error.cause {

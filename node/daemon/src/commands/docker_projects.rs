@@ -1,9 +1,9 @@
 //! Lists, stops and starts the containers that this site's Docker has for a project of Docker Compose.
 
 use godwit_api::error::{ApiProblem, Kind};
-use godwit_api::view::{Deploy, DockerContainerView, DockerSwitch};
+use godwit_api::view::{Deploy, DockerContainerView, DockerMountView, DockerSwitch};
 use godwit_containers::config::EngineKind;
-use godwit_containers::engine::docker::{ComposedContainer, ComposedProject};
+use godwit_containers::engine::docker::{ComposedContainer, ComposedMount, ComposedProject};
 
 use super::Commands;
 use crate::admission::Principal;
@@ -16,15 +16,47 @@ impl Commands {
         }
     }
 
-    pub(crate) async fn docker_project(&self, name: &str) -> Result<Vec<DockerContainerView>, ApiProblem> {
+    pub(crate) async fn docker_project(
+        &self,
+        name: &str,
+        with_files: bool,
+    ) -> Result<Vec<DockerContainerView>, ApiProblem> {
         let Some(project) = self.composed(name) else { return Ok(Vec::new()) };
-        let view = |ComposedContainer { name, service, ports, addresses }| DockerContainerView {
-            name,
-            service,
-            ports,
-            addresses,
-        };
-        Ok(project.running().await.map_err(|error| ApiProblem::failed(&error))?.into_iter().map(view).collect())
+        let mut views = Vec::new();
+        for one in project.containers().await.map_err(|error| ApiProblem::failed(&error))? {
+            let ComposedContainer {
+                name,
+                service,
+                ports,
+                addresses,
+                number,
+                is_stopped: stopped,
+                is_one_off: one_off,
+                mounts,
+            } = one;
+            let files = match with_files && !stopped && !one_off {
+                true => project.layer_files(&name).await.map_err(|error| ApiProblem::failed(&error))?,
+                false => Vec::new(),
+            };
+            let mounts = mounts.into_iter().map(|ComposedMount { path, volume, source }| DockerMountView {
+                path,
+                volume,
+                source,
+            });
+            let mounts = mounts.collect();
+            views.push(DockerContainerView {
+                name,
+                service,
+                ports,
+                addresses,
+                number,
+                stopped,
+                one_off,
+                mounts,
+                files,
+            });
+        }
+        Ok(views)
     }
 
     pub(crate) async fn switch_docker_project(&self, name: &str, switch: DockerSwitch) -> Result<(), ApiProblem> {
@@ -36,7 +68,8 @@ impl Commands {
     pub(super) async fn leaving_docker(&self, deploy: &Deploy, asker: &Principal) -> Vec<DockerContainerView> {
         match (asker, &deploy.project, &deploy.tenant) {
             (Principal::Local(_), Some(project), None) => {
-                self.docker_project(project.as_str()).await.unwrap_or_default()
+                let all = self.docker_project(project.as_str(), false).await.unwrap_or_default();
+                all.into_iter().filter(DockerContainerView::serves).collect()
             }
             _ => Vec::new(),
         }

@@ -9,12 +9,14 @@ use std::sync::Arc;
 use godwit_api::application::CopyTarget;
 use godwit_api::caller::Caller;
 use godwit_api::error::{ApiProblem, Kind};
-use godwit_api::view::{Base64, DockerVolumeView, ExecInput, ExecOutput, FileAction};
+use godwit_api::view::{Base64, DockerVolumeView, ExecInput, ExecOutput, FileAction, is_anonymous_in_docker};
 use godwit_config::storage::layout::FROM_DOCKER;
 use godwit_containers::config::EngineKind;
-use godwit_containers::copy::{FileTree, archive};
+use godwit_containers::copy::FileTree;
+use godwit_containers::copy::archive::{self, Recipient};
 use godwit_containers::engine::docker::NamedVolume;
 use godwit_file::WriteOptions;
+use godwit_options::clock::now;
 use godwit_options::{is_path_volume, is_volume_name};
 use godwit_protocol::SiteId;
 use tokio::sync::mpsc;
@@ -29,10 +31,14 @@ const QUEUE_MAX: usize = 16;
 /// The bytes between two reports of progress.
 const REPORT_BYTES: u64 = 1 << 20;
 
+/// The rules that came with the first release which imports extended attributes.
+const XATTR_RULES: u16 = 6;
+
 impl Commands {
     pub(super) async fn docker_volume(&self, name: &str) -> Result<DockerVolumeView, ApiProblem> {
+        let is_name = is_volume_name(name) && !is_path_volume(name) || is_anonymous_in_docker(name);
         let found = match &self.context.config.engine {
-            EngineKind::Docker(socket) if socket.exists() && is_volume_name(name) && !is_path_volume(name) => {
+            EngineKind::Docker(socket) if socket.exists() && is_name => {
                 NamedVolume::find(socket, name).await.map_err(|error| ApiProblem::failed(&error))?
             }
             _ => None,
@@ -54,21 +60,34 @@ impl Commands {
         self.context.config.data_dir.join(FROM_DOCKER)
     }
 
-    /// Starts the copy, and returns its output. Dropping that cancels the copy, which then leaves nothing.
+    /// Starts the copy of Docker's volume `source` to the mesh's volume `name`, and returns its output. Dropping that
+    /// cancels the copy, which then leaves nothing.
     pub(crate) async fn copy_from_docker(
         self: Arc<Self>,
+        source: String,
         name: String,
         site: Option<SiteId>,
         caller: Caller,
     ) -> Result<mpsc::Receiver<ExecOutput>, ApiProblem> {
-        let directory = PathBuf::from(self.docker_volume(&name).await?.source(&name)?);
+        let directory = PathBuf::from(self.docker_volume(&source).await?.source(&source)?);
+        let other = site.filter(|site| *site != self.context.me);
+        let sets_xattrs = self
+            .event_loop
+            .core(move |core| other.is_none_or(|site| core.site.is_ready_for(now(), &site, XATTR_RULES)))
+            .await?;
         let ((archive, input), (reports, output)) = (mpsc::channel(QUEUE_MAX), mpsc::channel(QUEUE_MAX));
-        let target = CopyTarget::Volume { name: name.clone(), tenant: None, site };
+        let target = CopyTarget::Volume { name, tenant: None, site };
         let import = Arc::clone(&self).copy(target, caller, FileAction::Import { replace: false }, input).await?;
-        let writer = ArchiveWriter { archive, reports: reports.clone(), done: 0, total: 0 };
+        let writer = ArchiveWriter {
+            archive,
+            reports: reports.clone(),
+            recipient: Recipient::Import { sets_xattrs },
+            done: 0,
+            total: 0,
+        };
         tokio::spawn(async move {
-            let copied = tokio::try_join!(ending(import), self.send_archive(&name, directory, writer));
-            let last = match copied.and_then(|_| self.mark_copied(&name).map_err(unsaved)) {
+            let copied = tokio::try_join!(ending(import), self.send_archive(&source, directory, writer));
+            let last = match copied.and_then(|_| self.mark_copied(&source).map_err(unsaved)) {
                 Ok(()) => ExecOutput::Exit { code: 0 },
                 Err(problem) => ExecOutput::Error { problem },
             };
@@ -117,15 +136,16 @@ async fn ending(mut import: mpsc::Receiver<ExecOutput>) -> Result<(), ApiProblem
 struct ArchiveWriter {
     archive: mpsc::Sender<ExecInput>,
     reports: mpsc::Sender<ExecOutput>,
+    recipient: Recipient,
     done: u64,
     total: u64,
 }
 
 impl ArchiveWriter {
     fn pack(self, directory: &Path) -> io::Result<()> {
-        let total = godwit_disk::measure_tree(directory).bytes;
+        let (total, recipient) = (godwit_disk::measure_tree(directory).bytes, self.recipient);
         let mut output = BufWriter::with_capacity(CHUNK, Self { total, ..self });
-        for path in archive::pack_entries(&FileTree::local(directory, None)?, &mut output, true)? {
+        for path in archive::pack_entries(&FileTree::local(directory, None)?, &mut output, recipient)? {
             output.get_ref().report(ExecOutput::Stderr { data: Base64(path.display().to_string().into_bytes()) })?;
         }
         output.flush()

@@ -84,8 +84,8 @@ impl ContainerApi for Requests {
         self.run(|commands, caller| commands.fleet_failures(fleet, caller))
     }
 
-    fn docker_project(&self, project: String) -> Pending<Vec<DockerContainerView>> {
-        self.run(|commands, _| async move { commands.docker_project(&project).await })
+    fn docker_project(&self, project: String, with_files: bool) -> Pending<Vec<DockerContainerView>> {
+        self.run(move |commands, _| async move { commands.docker_project(&project, with_files).await })
     }
 
     fn switch_docker_project(&self, project: String, switch: DockerSwitch) -> Pending<()> {
@@ -109,8 +109,8 @@ impl ContainerApi for Requests {
 
 #[deny(clippy::missing_trait_methods)]
 impl VolumeApi for Requests {
-    fn copy_from_docker(&self, name: String, site: Option<SiteId>) -> Pending<Receiver<ExecOutput>> {
-        self.run(|commands, caller| commands.copy_from_docker(name, site, caller))
+    fn copy_from_docker(&self, source: String, name: String, site: Option<SiteId>) -> Pending<Receiver<ExecOutput>> {
+        self.run(|commands, caller| commands.copy_from_docker(source, name, site, caller))
     }
 
     fn list(&self, tenant: Option<TenantName>) -> Pending<VolumeList> {

@@ -128,7 +128,9 @@ impl Project {
         let unreported = findings.unreported();
         let mut top = Keys::new(String::new(), tree, findings);
         top.take("name");
-        let declared = Declared::read(&mut top, &name, &files.directory, variables, external);
+        let (mut declared, mut own) =
+            (Declared::read(&mut top, &name, &files.directory, variables, external), top.child("x-godwit"));
+        declared.copies_paths = own.flag("copy_paths") == Some(true);
         // The services of other profiles count only for their names, and for the paths that they share.
         let first_active = inactive.len();
         let inactive = inactive.into_iter().map(|(key, service)| {
@@ -153,7 +155,7 @@ impl Project {
             ignores_orphans: variables.is_on("COMPOSE_IGNORE_ORPHANS"),
             notes: Vec::new(),
             losses: findings.take_losses(),
-            accepted_losses: top.child("x-godwit").texts("accept_losses"),
+            accepted_losses: own.texts("accept_losses"),
             first_replicas,
             name,
             services,

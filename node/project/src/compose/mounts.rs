@@ -10,7 +10,7 @@ use super::Service;
 use super::keys::{Findings, Keys, boolean};
 use super::variables::Variables;
 use crate::deployment::mounts::{self, Mount, MountList, MountSource, PathUser, ProjectPaths};
-use crate::deployment::run_options::{local_path, read_file, readable, split};
+use crate::deployment::run_options::{as_secret, local_path, read_file, split};
 use crate::terminal::input;
 
 const DOCKER_API_OFFER: &str = "Docker's socket shows only one site, and gives root there even if it is bound read-only. With \
@@ -21,6 +21,10 @@ pub(super) struct Declared<'a> {
     pub project: String,
     /// The directory of the first file.
     pub base: &'a Path,
+    /// The default of a service's `copy_paths`.
+    pub copies_paths: bool,
+    /// Docker's names for the volumes that bind a path.
+    binding_volumes: Vec<String>,
     /// Each volume's name in the mesh or the path that it binds, and whether it is external.
     volumes: BTreeMap<String, (MountSource, bool)>,
     /// By section and name. Each is read only if a service uses it.
@@ -35,7 +39,14 @@ impl<'a> Declared<'a> {
         variables: &Variables,
         external: &[(String, PathBuf)],
     ) -> Self {
-        let mut declared = Self { project: project.to_owned(), base, volumes: BTreeMap::new(), files: BTreeMap::new() };
+        let mut declared = Self {
+            project: project.to_owned(),
+            base,
+            copies_paths: false,
+            binding_volumes: Vec::new(),
+            volumes: BTreeMap::new(),
+            files: BTreeMap::new(),
+        };
         for (key, mut volume) in top.children("volumes") {
             let is_external = volume.flag("external").unwrap_or(false);
             volume.parse("driver", |driver| {
@@ -45,13 +56,15 @@ impl<'a> Declared<'a> {
             let name = volume
                 .text("name")
                 .unwrap_or_else(|| if is_external { key.clone() } else { format!("{project}_{key}") });
-            let source = bound_by(volume.child("driver_opts"), base).unwrap_or(MountSource::Named(name));
+            let bound = bound_by(volume.child("driver_opts"), base);
+            declared.binding_volumes.extend(bound.is_some().then(|| name.clone()));
+            let source = bound.unwrap_or(MountSource::Named(name));
             declared.volumes.insert(key, (source, is_external));
         }
         let inline = |content: &str| ConfigFile {
             path: String::new(),
             content: BASE64.encode(content.as_bytes()),
-            mode: 0,
+            mode: 0o444,
             uid: 0,
             gid: 0,
         };
@@ -74,7 +87,7 @@ impl<'a> Declared<'a> {
                     (None, None, Some(content)) => Ok(inline(&content)),
                     _ => Err(format!("{section}.{key} needs one of `file`, `environment` and `content`")),
                 };
-                declared.files.insert((section, key), file.map(readable));
+                declared.files.insert((section, key), file.map(as_secret));
             }
         }
         declared
@@ -105,6 +118,7 @@ impl<'a> Declared<'a> {
             }
         }
         let mut list = MountList::new(self.base, is_pinned, &files);
+        list.paths.binding_volumes.clone_from(&self.binding_volumes);
         options.host.docker_api = (has_docker_api == Some(true)).then(|| DOCKER_SOCKET.to_owned());
         for item in service.items("volumes") {
             if let Some(target) = item["target"].as_str().filter(|_| binds_docker_socket(&item)) {
@@ -187,13 +201,21 @@ impl<'a> Declared<'a> {
     fn file(&self, section: &'static str, directory: &str, mut usage: Keys<'_>) -> Option<ConfigFile> {
         let source = usage.text("source").unwrap_or_default();
         let target = usage.text("target").unwrap_or_else(|| source.clone());
-        let [uid, gid] = ["uid", "gid"].map(|key| usage.parse(key, str::parse::<u32>).unwrap_or(0));
-        let mode = usage.parse("mode", mode).unwrap_or(0o444);
+        let [uid, gid] = ["uid", "gid"].map(|key| usage.parse(key, str::parse::<u32>));
+        let mode = usage.parse("mode", mode);
         let declared = self.files.get(&(section, source.clone())).cloned();
         let file = usage
             .ok("", declared.unwrap_or_else(|| Err(format!("`{source}` is not among the top-level `{section}`"))))?;
         let path = if target.starts_with('/') { target } else { format!("{directory}/{target}") };
-        Some(ConfigFile { path, mode, uid, gid, ..file })
+        // A mode in the Compose file is meant for the owner that it names, or for root.
+        let owner = if mode.is_some() { (0, 0) } else { (file.uid, file.gid) };
+        Some(ConfigFile {
+            path,
+            mode: mode.unwrap_or(file.mode),
+            uid: uid.unwrap_or(owner.0),
+            gid: gid.unwrap_or(owner.1),
+            ..file
+        })
     }
 }
 

@@ -132,6 +132,7 @@ impl Service {
         service.deploy.options.volume_prefix = Some(service.container_name());
         let mut own = keys.child("x-godwit");
         let has_docker_api = own.flag("docker_api");
+        let may_copy = own.flag("copy_paths").unwrap_or(declared.copies_paths);
         service.read_own_settings(own);
         service.read_deployment(&mut keys);
         service.read_dependencies(&mut keys);
@@ -140,6 +141,7 @@ impl Service {
         let (anonymous, paths) =
             declared.mounts(&mut keys, &mut deploy.options, deploy.constraints.pin == Some(true), has_docker_api);
         service.paths = paths;
+        service.paths.may_copy = may_copy;
         service.paths.named_site.clone_from(&deploy.site);
         deploy.volumes = keys.ok("volumes", texts(&anonymous, "the list")).unwrap_or_default();
         let (command, env) = (words(&mut keys, "command").unwrap_or_default(), environment(&mut keys));

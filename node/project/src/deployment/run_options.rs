@@ -131,7 +131,7 @@ impl RunArgs {
 
 /// The file of a `--secret NAME=FILE`.
 pub fn secret((name, file): &(String, String)) -> Result<ConfigFile, CliError> {
-    read_file(Path::new(file), format!("/run/secrets/{name}")).map(readable).map_err(|reason| CliError::Input {
+    read_file(Path::new(file), format!("/run/secrets/{name}")).map(as_secret).map_err(|reason| CliError::Input {
         what: format!("--secret {name}"),
         reason,
         remedy: "name a readable file".into(),
@@ -220,9 +220,9 @@ pub fn read_file(source: &Path, path: String) -> Result<ConfigFile, String> {
     })
 }
 
-/// A secret belongs to root, and every user in its container can read it.
-pub fn readable(file: ConfigFile) -> ConfigFile {
-    ConfigFile { mode: 0o444, uid: 0, gid: 0, ..file }
+/// A secret that not every user can read keeps its mode and owner. Any other is root's, and read-only.
+pub fn as_secret(file: ConfigFile) -> ConfigFile {
+    if file.mode & 0o004 == 0 { file } else { ConfigFile { mode: 0o444, uid: 0, gid: 0, ..file } }
 }
 
 /// The variables in a file of `--env-file`. As with Docker, quotes are part of the value.

@@ -1,5 +1,6 @@
 //! Fills the volumes for a container's project paths before its first start, and later copies the host's changes into them.
 
+use std::collections::BTreeSet;
 use std::io::{BufRead, Write};
 use std::sync::Arc;
 
@@ -35,6 +36,28 @@ struct ScannedPath {
     manifest: Arc<Manifest>,
 }
 
+/// Refuses to make the first copy of a written path until the user has chosen that. A volume that exists has been chosen.
+pub fn refuse_unchosen<'a>(
+    paths: impl Iterator<Item = &'a PathVolume>,
+    list: &VolumeList,
+    names_services: bool,
+    remedy: &str,
+) -> Result<(), CliError> {
+    let describe = |path: &PathVolume| {
+        let user = path.undecided.as_ref().filter(|_| list.named(&path.name).next().is_none())?;
+        Some(if names_services { format!("{} (service {user})", path.shown) } else { path.shown.clone() })
+    };
+    let open = Vec::from_iter(paths.filter_map(describe).collect::<BTreeSet<_>>());
+    if open.is_empty() {
+        return Ok(());
+    }
+    Err(CliError::Input {
+        what: open.join(", "),
+        reason: "a container can write there, and a copy in a volume would part from the host's files".to_owned(),
+        remedy: remedy.to_owned(),
+    })
+}
+
 /// Reads the host's paths, and refuses conflicts. Changes nothing.
 pub async fn check(api: &ApiClient, paths: &ProjectPaths, wanted: &Deploy, out: Out) -> Result<Fill, CliError> {
     let mut fill = Fill { named_site: paths.named_site.clone(), ..Fill::default() };
@@ -42,6 +65,12 @@ pub async fn check(api: &ApiClient, paths: &ProjectPaths, wanted: &Deploy, out: 
         return Ok(fill);
     }
     let list = volumes::list(api, tenant_of(wanted), out).await?;
+    // `apply` has asked for all of a project's paths at once.
+    if wanted.project.is_none() {
+        let remedy = "pass `--copy-paths` for a copy that moves with the container, or `--pin` to keep the host's path and stay \
+            at this site. A path that it does not write needs only `:ro`";
+        refuse_unchosen(paths.volumes.iter(), &list, false, remedy)?;
+    }
     for volume in &paths.volumes {
         let (path, found) = (ScannedPath::of(volume)?, find(&list, volume, wanted.site.as_deref()));
         let is_alone = wanted.project.is_none() && wanted.options.group.is_none();

@@ -28,6 +28,14 @@ impl Plan<'_> {
                 eprintln!("note: no service sees the volume {name}; `godwit cp --volume` fetches its files");
             }
         }
+        let is_used = |name: &str| {
+            self.steps.iter().flat_map(|step| &step.old).any(|old| old.spec.options.named_volumes.contains_key(name))
+        };
+        let paths = self.steps.iter().flat_map(|step| &step.service.paths.volumes).filter(|path| !is_used(&path.name));
+        let remedy = "in each of these services, set `x-godwit: { copy_paths: true }` for a copy that moves with the service, or \
+            `x-godwit: { pin: true }` to keep the host's path and stay at this site; `copy_paths` at the file's top level holds \
+            for all. A path that no service writes needs only `:ro`";
+        fill::refuse_unchosen(paths, &list, true, remedy)?;
         if flags.leave_volumes {
             list.unreachable.clear();
         }

@@ -1,4 +1,4 @@
-//! Decides about each named volume that the mesh lacks: it is copied from Docker, or begins empty, or is an error.
+//! Decides about each volume that the mesh lacks: it is copied from Docker, or begins empty, or is an error.
 
 use std::collections::BTreeSet;
 
@@ -16,6 +16,9 @@ use crate::compose::Project;
 use crate::files::remote::note_skipped;
 use crate::terminal::error::{ApiError, CliError};
 use crate::terminal::output::{Out, measure_bytes};
+
+/// A volume's names in the mesh and in Docker.
+type Names<'a> = (&'a str, &'a str);
 
 /// What Docker has for a volume that the mesh lacks.
 enum InDocker {
@@ -35,27 +38,35 @@ impl Plan<'_> {
         flags: &ApplyFlags,
         out: Out,
     ) -> Result<(), CliError> {
-        if project.volumes.is_empty() && project.external_volumes.is_empty() {
+        if project.volumes.is_empty() && project.external_volumes.is_empty() && self.composed.is_empty() {
             return Ok(());
         }
         let list = volumes::list(api, self.tenant.as_deref(), out).await?;
         let mut known: BTreeSet<_> = list.volumes.iter().chain(&list.unreachable).map(|one| one.name.clone()).collect();
         let present = self.steps.iter().flat_map(|step| &step.old);
         known.extend(present.flat_map(|old| old.spec.options.named_volumes.keys().cloned()));
+        let (sources, takes_over) = (self.match_docker_mounts(&known, flags)?, !self.in_docker.is_empty());
         for step in self.steps.iter_mut().filter(|step| step.action.deploys()) {
-            let names = step.wanted.options.named_volumes.keys().filter(|name| !is_path_volume(name));
-            for name in names.clone().filter(|_| self.tenant.is_none() && !flags.leave_volumes) {
-                if list.volumes.iter().any(|one| one.name == *name && one.container.is_none()) {
-                    step.check_copy(api, name).await?;
+            let named = step.wanted.options.named_volumes.keys().filter(|name| !is_path_volume(name));
+            for name in Vec::from_iter(named.chain(&step.unnamed_volumes).cloned()) {
+                let (source, is_mounted) = (sources.get(&name).unwrap_or(&name), sources.contains_key(&name));
+                let in_mesh = list.volumes.iter().find(|one| one.name == name);
+                let is_needed = takes_over && is_mounted;
+                if self.tenant.is_none()
+                    && !flags.leave_volumes
+                    && in_mesh.is_some_and(|one| is_needed || one.container.is_none())
+                {
+                    step.check_copy(api, (&name, source), is_needed).await?;
                 }
-            }
-            for name in Vec::from_iter(names.filter(|name| known.insert((*name).clone())).cloned()) {
+                if !known.insert(name.clone()) {
+                    continue;
+                }
                 // Docker's volumes are the operator's.
                 let found = match self.tenant {
                     Some(_) => InDocker::Nothing,
-                    None => step.look_in_docker(api, &name, &list.foreign, &self.in_docker).await?,
+                    None => step.look_in_docker(api, (&name, source), &list.foreign, &self.in_docker).await?,
                 };
-                step.decide(&name, found, project.external_volumes.contains(&name), flags)?;
+                step.decide((&name, source), found, project.external_volumes.contains(&name), flags)?;
             }
         }
         Ok(())
@@ -63,32 +74,43 @@ impl Plan<'_> {
 }
 
 impl Step<'_> {
-    /// Refuses a kept copy whose original Docker has gone on using, as after an `apply` that failed.
-    async fn check_copy(&self, api: &ApiClient, name: &str) -> Result<(), CliError> {
-        match api.get::<DockerVolumeView>(&["v1", "volumes", name, "docker"], &[]).await {
+    /// Refuses a volume of the mesh whose original Docker has gone on using, as after an `apply` that failed. If Docker's volume
+    /// `is_needed`, the mesh's must be its copy.
+    async fn check_copy(&self, api: &ApiClient, (name, source): Names<'_>, is_needed: bool) -> Result<(), CliError> {
+        let reason = match api.get::<DockerVolumeView>(&["v1", "volumes", source, "docker"], &[]).await {
             Ok(original) if original.has_changed || original.was_copied && !original.users.is_empty() => {
-                let remedy = format!(
-                    "for Docker's data, delete the copy with `godwit volume rm {name}`, and apply again; for the copy's, \
-                     apply with `--leave-volumes`"
-                );
-                Err(self.refusal(name, "it was copied from Docker, which has used its own since".to_owned(), &remedy))
+                "it was copied from Docker, which has used its own since"
             }
-            Ok(_) | Err(ApiError::Refused(ApiProblem { kind: Kind::NotFound, .. })) => Ok(()),
-            Err(error) => Err(of_service(self.service, error.into())),
-        }
+            // The user has had to import a volume without a directory.
+            Ok(original) if is_needed && !original.was_copied && original.directory.is_some() => {
+                "the mesh has one that is no copy of the volume in Docker"
+            }
+            Ok(_) | Err(ApiError::Refused(ApiProblem { kind: Kind::NotFound, .. })) => return Ok(()),
+            Err(error) => return Err(of_service(self.service, error.into())),
+        };
+        let remedy = format!(
+            "for Docker's data, delete the mesh's with `godwit volume rm {name}`, and apply again; for the mesh's, apply \
+             with `--leave-volumes`"
+        );
+        Err(self.refusal(name, reason.to_owned(), &remedy))
     }
 
     async fn look_in_docker(
         &self,
         api: &ApiClient,
-        name: &str,
+        (name, source): Names<'_>,
         foreign: &[SiteId],
         stopping: &[DockerContainerView],
     ) -> Result<InDocker, CliError> {
         let obstructed = |reason: String, remedy: &str| {
             Ok(InDocker::Obstructed(ApiProblem::new(Kind::Conflict, reason).remedy(remedy)))
         };
-        let path = ["v1", "volumes", name, "docker"];
+        let is_renamed = name != source && self.wanted.options.named_volumes.contains_key(name);
+        if is_renamed && api.get::<DockerVolumeView>(&["v1", "volumes", name, "docker"], &[]).await.is_ok() {
+            let reason = format!("Docker has a volume of that name, and its container has {source} in that place");
+            return obstructed(reason, "apply the file that Docker runs");
+        }
+        let path = ["v1", "volumes", source, "docker"];
         let mut volume: DockerVolumeView = match api.get(&path, &[]).await {
             Err(ApiError::Refused(ApiProblem { kind: Kind::NotFound, .. })) => {
                 let Some(site) = self.site() else { return Ok(InDocker::Nothing) };
@@ -104,7 +126,7 @@ impl Step<'_> {
             }
             found => found.map_err(|error| of_service(self.service, error.into()))?,
         };
-        let is_left = volume.was_copied && !volume.has_changed && volume.users.is_empty();
+        let is_left = stopping.is_empty() && volume.was_copied && !volume.has_changed && volume.users.is_empty();
         volume.users.retain(|user| stopping.iter().all(|one| one.name != *user));
         if let Some(directory) = volume.directory.as_ref().filter(|_| is_left) {
             return Ok(InDocker::CopiedBefore(format!("tar -cC {directory} . | godwit volume import {name}")));
@@ -119,10 +141,16 @@ impl Step<'_> {
                 "Docker has a volume of that name, and the service's site has not proved to be your operator's";
             return obstructed(reason.to_owned(), "run the service at one of your sites first");
         }
-        Ok(volume.source(name).map_or_else(InDocker::Obstructed, |_| InDocker::Copyable))
+        Ok(volume.source(source).map_or_else(InDocker::Obstructed, |_| InDocker::Copyable))
     }
 
-    fn decide(&mut self, name: &str, found: InDocker, is_external: bool, flags: &ApplyFlags) -> Result<(), CliError> {
+    fn decide(
+        &mut self,
+        (name, source): Names<'_>,
+        found: InDocker,
+        is_external: bool,
+        flags: &ApplyFlags,
+    ) -> Result<(), CliError> {
         let refuse = |reason: &str, remedy: &str| Err(self.refusal(name, reason.to_owned(), remedy));
         match found {
             InDocker::Nothing if is_external => {
@@ -144,9 +172,9 @@ impl Step<'_> {
             }
             InDocker::Obstructed(problem) => eprintln!("note: the volume {name} begins empty: {}", problem.error),
             InDocker::Copyable => {
-                self.from_docker.push(name.to_owned());
+                self.from_docker.push((name.to_owned(), source.to_owned()));
                 if flags.dry_run {
-                    eprintln!("note: Docker's volume {name} would be copied into the mesh");
+                    eprintln!("note: Docker's volume {source} would be copied into the mesh");
                 }
             }
         }
@@ -162,26 +190,32 @@ impl Step<'_> {
 
     /// Copies the step's Docker volumes to its site, which is fixed for that.
     pub(super) async fn copy_from_docker(&mut self, api: &ApiClient, out: Out) -> Result<(), CliError> {
-        for name in std::mem::take(&mut self.from_docker) {
+        for (name, source) in std::mem::take(&mut self.from_docker) {
             let site = self.first_site(api).await?.to_string();
             self.wanted.site.get_or_insert_with(|| site.clone());
-            let task = format!("copying Docker's volume {name}");
+            let task = format!("copying Docker's volume {source}");
             out.remark(&task);
             let bar = out.progress(&task);
-            let copied = copy(api, &name, site, |[done, total]| measure_bytes(&bar, &task, done, total)).await;
+            let copied =
+                copy(api, (&name, &source), site, |[done, total]| measure_bytes(&bar, &task, done, total)).await;
             bar.finish_and_clear();
             copied.map_err(|error| {
                 let remedy = error.remedy().unwrap_or_else(|| "apply the file again".to_owned());
                 self.refusal(&name, godwit_options::error::chain(&error), &remedy)
             })?;
-            eprintln!("note: Docker's volume {name} was copied; the original stays, and gets no further writes");
+            eprintln!("note: Docker's volume {source} was copied; the original stays, and gets no further writes");
         }
         Ok(())
     }
 }
 
-async fn copy(api: &ApiClient, name: &str, site: String, show: impl Fn([u64; 2])) -> Result<(), CliError> {
-    let (path, query) = (["v1", "volumes", name, "docker"], [("site", site)]);
+async fn copy(
+    api: &ApiClient,
+    (name, source): Names<'_>,
+    site: String,
+    show: impl Fn([u64; 2]),
+) -> Result<(), CliError> {
+    let (path, query) = (["v1", "volumes", name, "docker"], [("site", site), ("from", source.to_owned())]);
     let mut output = api.exchange_lines::<ExecOutput>(&path, &query, "".into(), "progress").await?;
     while let Some(Ok(item)) = output.next().await {
         match item {

@@ -7,6 +7,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use godwit_api::view::{ChangeOutcome, ContainerState, ContainerView, Health, OnSiteLoss, Update};
 use reqwest::Method;
+use tokio::sync::RwLock;
 
 use super::conflicts::{group_of, joins};
 use super::containers::{containers_of, joiners_first, remove, spec_of};
@@ -24,6 +25,9 @@ pub(super) const NO_CHECK: &str = "has no health check";
 
 /// The most containers that are created side by side. An engine mostly waits for the kernel while it starts one.
 const AT_ONCE: usize = 4;
+
+/// Read while a site creates a container. A site completes that for a client that has left, so an interrupted run waits for it.
+pub(super) static CREATING: RwLock<()> = RwLock::const_new(());
 
 pub(super) async fn execute(
     api: &ApiClient,
@@ -174,7 +178,9 @@ async fn create(api: &ApiClient, steps: &mut [Step<'_>], out: Out) -> Result<(),
     }
     fill.copy(api, wanted, out).await?;
     let created = api.answered_at();
+    let creating = CREATING.read().await;
     let container = containers::deploy(api, wanted, out).await?;
+    drop(creating);
     addresses::note_change(steps, &container);
     containers::warn_if_too_large(api, &container, out).await;
     steps[0].wanted.site = Some(container.owner_name.clone());

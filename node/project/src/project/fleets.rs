@@ -5,8 +5,8 @@
 use std::collections::BTreeMap;
 
 use godwit_api::view::{
-    ChangeFleet, ChangeOutcome, ContainerView, Deploy, FleetChanged, FleetOptions, FleetState, FleetView, KeyLoss,
-    ProjectChange, Revise, RevisionOutcome, SlotState, SlotView, UpdateOrder, VolumeView,
+    ChangeFleet, ChangeOutcome, ContainerView, Deploy, DockerContainerView, FleetChanged, FleetOptions, FleetState,
+    FleetView, KeyLoss, ProjectChange, Revise, RevisionOutcome, SlotState, SlotView, UpdateOrder, VolumeView,
 };
 use godwit_options::build;
 use godwit_protocol::bounded::Text;
@@ -70,6 +70,7 @@ impl Fleets {
         project: &Project,
         tenant: Option<&str>,
         own: &mut Vec<ContainerView>,
+        composed: &[DockerContainerView],
         flags: &ApplyFlags,
         out: Out,
     ) -> Result<Self, CliError> {
@@ -85,7 +86,12 @@ impl Fleets {
             let is_supported = support.fleets && (support.fleet_directories || !has_directories);
             let old = old.map(|old| this.keep_or_end(old, service, obstacle, flags)).transpose()?.flatten();
             let is_its = |one: &ContainerView| is_replica_of(one, service, project);
+            // Docker's volumes are copied only for single containers.
+            let has_volume_in_docker = |one: &DockerContainerView| {
+                one.service == service.name && !one.one_off && one.mounts.iter().any(|mount| mount.volume.is_some())
+            };
             let has_run = own.iter().any(is_its)
+                || composed.iter().any(has_volume_in_docker)
                 || old.is_none() && service.fleet.every_site && has_single_volume(api, service, flags, out).await?;
             let reason = match obstacle {
                 _ if old.is_some() => None,

@@ -9,9 +9,10 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use godwit_api::view::{ChangeOutcome, ContainerView, DockerContainerView, DockerSwitch, LogItem, VolumeView};
+use tokio::signal::unix::{SignalKind, signal};
 
 use super::containers::{containers_of, is_admin};
-use super::execute::{NO_CHECK, await_condition, execute, exited};
+use super::execute::{CREATING, NO_CHECK, await_condition, execute, exited};
 use super::losses::Sites;
 use super::plan::{Plan, Step};
 use super::{ApplyFlags, down, of_service};
@@ -27,6 +28,25 @@ const SETTLING: Duration = Duration::from_secs(3);
 /// The most such times for which a service may restart, as while it waits for its database.
 const SETTLINGS_MAX: usize = 10;
 
+/// The containers that the Docker of the command's site has for a project. They are the operator's, so a tenant has none.
+pub(super) async fn containers(
+    api: &ApiClient,
+    project: &Project,
+    tenant: Option<&str>,
+    flags: &ApplyFlags,
+) -> Result<Vec<DockerContainerView>, CliError> {
+    if tenant.is_some() {
+        return Ok(Vec::new());
+    }
+    let files = (flags.from_docker || flags.dry_run) && !flags.leave_files;
+    let query = [("all", true.to_string()), ("files", files.to_string())];
+    // A site of an earlier release has no such answer, and its Docker may be down.
+    match api.get(&["v1", "projects", &project.name, "docker"], &query).await {
+        Err(error) if flags.from_docker => Err(error.into()),
+        found => Ok(found.unwrap_or_default()),
+    }
+}
+
 impl Plan<'_> {
     /// Finds the containers that this run stops in Docker, or refuses a run that they would obstruct.
     pub(super) async fn find_docker_project(
@@ -39,19 +59,11 @@ impl Plan<'_> {
         let name = &project.name;
         let refusal =
             |reason: String, remedy: String| CliError::Input { what: format!("the project `{name}`"), reason, remedy };
-        let running: Vec<DockerContainerView> = match self.tenant {
-            Some(_) if flags.from_docker => {
-                let remedy =
-                    "stop it with `docker compose stop`, and apply the file without `--from-docker`".to_owned();
-                return Err(refusal("a tenant cannot take a project over from Docker".to_owned(), remedy));
-            }
-            Some(_) => Vec::new(),
-            // A site of an earlier release lacks the route, and its Docker may be down.
-            None => match api.get(&["v1", "projects", name, "docker"], &[]).await {
-                Err(error) if flags.from_docker => return Err(error.into()),
-                found => found.unwrap_or_default(),
-            },
-        };
+        if self.tenant.is_some() && flags.from_docker {
+            let remedy = "stop it with `docker compose stop`, and apply the file without `--from-docker`".to_owned();
+            return Err(refusal("a tenant cannot take a project over from Docker".to_owned(), remedy));
+        }
+        let running = Vec::from_iter(self.composed.iter().filter(|one| one.serves()).cloned());
         if running.is_empty() {
             return Ok(());
         }
@@ -76,6 +88,24 @@ impl Plan<'_> {
             return Err(refusal(
                 format!("Docker runs {}, which no active service of the file replaces", listed(&orphans)),
                 "add the service or its `--profile`, or have it stopped for good with `--remove-orphans`".to_owned(),
+            ));
+        }
+        let one_offs = Vec::from_iter(self.composed.iter().filter(|one| one.one_off && !one.stopped).cloned());
+        if !one_offs.is_empty() {
+            let reason = format!("`docker compose run` still runs {}, whose writes would be lost", listed(&one_offs));
+            return Err(refusal(reason, "wait for its end, or stop it with `docker stop`".to_owned()));
+        }
+        if let Some(one) = running.iter().find(|one| !one.files.is_empty() && !is_orphan(one)) {
+            let files = one.files.join(", ").replace(char::is_control, "?");
+            return Err(refusal(
+                format!(
+                    "Docker's {} has written files outside its mounts, which its successor would lack: {files}",
+                    one.name
+                ),
+                format!(
+                    "`docker diff {}` lists all. If it needs them, put them into a volume; otherwise pass `--leave-files`",
+                    one.name
+                ),
             ));
         }
         let mut stale = volume_names(api, out, |one| is_written_by(name, &one.name)).await?;
@@ -142,7 +172,7 @@ async fn volume_names(
     Ok(BTreeSet::from_iter(all.into_iter().filter(is_wanted).map(|one| one.name)).into_iter().collect())
 }
 
-/// Stops Docker's containers, and carries out the plan. After a failure the project runs in Docker again.
+/// Stops Docker's containers, and carries out the plan. After a failure or an interruption the project runs in Docker again.
 pub(super) async fn take_over(
     api: &ApiClient,
     project: &Project,
@@ -151,15 +181,33 @@ pub(super) async fn take_over(
     out: Out,
 ) -> Result<(), CliError> {
     let (waves, before) = (waves(project, &plan.in_docker), volume_names(api, out, |_| true).await?);
-    eprintln!("note: if this command is interrupted, `godwit down` and `docker compose start` bring the project back");
+    let listen = |kind| signal(kind).map_err(|source| CliError::Io { what: "listen for signals".to_owned(), source });
+    let (mut interrupt, mut terminate) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
+    eprintln!("note: if this command is killed, `godwit down` and `docker compose start` bring the project back");
+    let interrupted = async {
+        tokio::select! {
+            _ = interrupt.recv() => {}
+            _ = terminate.recv() => {}
+        }
+        drop(CREATING.write().await);
+        Err(CliError::Verdict("interrupted".to_owned()))
+    };
     let taken = async {
+        // Docker would complete an interrupted stop after the start that is to undo it.
         for wave in &waves {
             switch(api, project, wave, false, out).await?;
         }
-        // The services have written to their paths until now.
-        plan.scan_paths(api, out).await?;
-        execute(api, &project.name, plan, flags, out).await?;
-        await_services(api, project, plan, flags, out).await
+        let started = async {
+            // The services have written to their paths until now.
+            plan.scan_paths(api, out).await?;
+            execute(api, &project.name, plan, flags, out).await?;
+            await_services(api, project, plan, flags, out).await
+        };
+        tokio::select! {
+            biased;
+            failure = interrupted => failure,
+            outcome = started => outcome,
+        }
     };
     let Err(failure) = taken.await else {
         eprintln!(
@@ -297,8 +345,7 @@ services:
         let running = ["api", "cache", "db", "orphan", "web"].map(|name| DockerContainerView {
             name: name.to_owned(),
             service: name.to_owned(),
-            ports: Vec::new(),
-            addresses: Vec::new(),
+            ..DockerContainerView::default()
         });
         let waves = waves(&ProjectArgs::submitted(file).load(&[]).unwrap(), &running);
         assert_eq!(Vec::from_iter(waves.iter().map(|wave| wave.join(" "))), ["orphan", "web", "api", "cache db"]);

@@ -5,7 +5,8 @@ use std::io::ErrorKind;
 use std::process::Stdio;
 
 use godwit_api::error::Kind;
-use godwit_api::view::{Deploy, ImageList, ImageView, KeyLoss, PullImage};
+use godwit_api::view::{Deploy, ImageList, ImageView, KeyLoss, PullImage, Revise, Revised, STALE_TAG};
+use godwit_options::build;
 use godwit_protocol::ImageId;
 use godwit_protocol::bounded::Text;
 use tokio::process::Command;
@@ -34,6 +35,35 @@ pub(super) fn plan_unseen(known: Option<ImageId>, present: ImageId, changes: &mu
         if !is_renamed {
             changes.insert(0, "image".to_owned());
         }
+    }
+}
+
+/// Lets each container keep its image if the command's site has an older one under the unchanged name. That site judges it.
+pub(super) async fn pass_over_stale_tags(api: &ApiClient, steps: &mut [Step<'_>]) {
+    for step in steps {
+        let Some((old, present)) = step.old.as_ref().zip(step.kept_image()) else { continue };
+        step.has_stale_tag &= !step.is_built;
+        if step.is_built || step.image.is_none_or(|image| image == present) {
+            continue;
+        }
+        let (path, patch) = (
+            ["v1", "containers", &old.view.container.to_string(), "revisions"],
+            [("image".to_owned(), step.wanted.image.as_str().into())],
+        );
+        let question = build!(Revise {
+            patch: Some(patch.into_iter().collect()),
+            dry_run: true,
+            skip_image: true,
+            ..Revise::default()
+        });
+        // The checks that follow report a container that cannot be revised.
+        let notes = api.post(&path, &question).await.map(|planned: Revised| planned.notes).unwrap_or_default();
+        let note = notes.into_iter().find(|note| note.starts_with(STALE_TAG));
+        if let Some(note) = &note {
+            eprintln!("note: {}: {note}", old.view.name);
+            step.image = Some(present);
+        }
+        step.has_stale_tag = note.is_some();
     }
 }
 
@@ -176,8 +206,18 @@ fn cannot_build(reason: String) -> CliError {
     CliError::Input { what: "build".to_owned(), reason, remedy }
 }
 
-/// An image travels without its name. If the container has moved to a site that cannot pull that name, it keeps its image.
-pub(super) async fn pull(api: &ApiClient, wanted: &mut Deploy, kept_image: Option<ImageId>) -> Result<(), ApiError> {
+/// An image travels without its name. If the container has moved to a site that cannot pull that name, it keeps its image. So it
+/// does if the name is stale.
+pub(super) async fn pull(
+    api: &ApiClient,
+    wanted: &mut Deploy,
+    kept_image: Option<ImageId>,
+    has_stale_tag: bool,
+) -> Result<(), ApiError> {
+    if let Some(image) = kept_image.filter(|_| has_stale_tag) {
+        wanted.image = Text::clipped(&format!("sha256:{image}"));
+        return api.post_empty(CHECK, wanted).await;
+    }
     let by_name = api.post_empty(CHECK, wanted).await;
     let Some(image) = kept_image.filter(|_| by_name.is_err()) else { return by_name };
     let name = std::mem::replace(&mut wanted.image, Text::clipped(&format!("sha256:{image}")));

@@ -6,6 +6,7 @@ mod addresses;
 mod conflicts;
 mod containers;
 mod data;
+mod docker_mounts;
 mod docker_volumes;
 pub mod down;
 mod execute;
@@ -51,6 +52,7 @@ pub struct ApplyFlags {
     pub remove_orphans: bool,
     pub force_recreate: bool,
     pub leave_volumes: bool,
+    pub leave_files: bool,
     pub from_docker: bool,
     pub skip_unreachable: bool,
     pub accept_losses: bool,

@@ -1,5 +1,6 @@
 //! Decides what becomes of each container of a project, and has the sites check that.
 
+use godwit_api::lasting::IMAGE;
 use godwit_api::view::{
     ChangeOutcome, ContainerState, ContainerView, Deploy, DockerContainerView, KeyLoss, ProjectChange, SiteView,
     SpecView,
@@ -11,9 +12,8 @@ use godwit_protocol::bounded::List;
 use super::conflicts::{group_of, joins};
 use super::containers::{spec_of, tenants_containers};
 use super::fleets::{self, FleetStep, Fleets};
-use super::request::{self, IMAGE};
 use super::unreachable::{Skipped, suggest_flag};
-use super::{Action, ApplyFlags, images, of_service};
+use super::{Action, ApplyFlags, from_docker, images, of_service, request};
 use crate::client::defaults::SiteDefaults;
 use crate::client::{ApiClient, vehicles, volumes};
 use crate::compose::{Condition, Project, REPLICA_OF, Service};
@@ -56,9 +56,13 @@ pub(super) struct Step<'a> {
     pub is_built: bool,
     /// The image that the command's site has under the service's name for it.
     pub image: Option<ImageId>,
+    /// Whether the command's site has an older image under that name, so that the container keeps its own.
+    pub has_stale_tag: bool,
     pub fill: Fill,
-    /// The volumes that are to be copied from Docker.
-    pub from_docker: Vec<String>,
+    /// The volumes that are to be copied from Docker, each with Docker's name for it.
+    pub from_docker: Vec<(String, String)>,
+    /// The mesh's names for the volumes without a name that its container has in Docker.
+    pub unnamed_volumes: Vec<String>,
     /// The keys that it runs without.
     pub losses: Vec<KeyLoss>,
     /// The plan for its fleet, in place of that for a container.
@@ -91,6 +95,8 @@ pub(super) struct Plan<'a> {
     /// The services and orphans that stay as they are, because a site does not answer.
     pub skipped: Skipped,
     pub fleets: Fleets,
+    /// All containers that Docker has for the project.
+    pub composed: Vec<DockerContainerView>,
     /// The containers that Docker runs for the project, and that this run stops.
     pub in_docker: Vec<DockerContainerView>,
 }
@@ -132,7 +138,7 @@ impl<'a> Plan<'a> {
             let bar = out.progress(&format!("check the image of {}", step.service.name));
             let pulled = match step.action {
                 Action::Revised => step.check_revision(api, false).await.map(drop),
-                _ => images::pull(api, &mut step.wanted, kept_image).await.map_err(CliError::from),
+                _ => images::pull(api, &mut step.wanted, kept_image, step.has_stale_tag).await.map_err(CliError::from),
             };
             bar.finish_and_clear();
             if pulled.is_err() && flags.dry_run {
@@ -163,10 +169,11 @@ impl<'a> Plan<'a> {
         let forced = flags.force_recreate.then_some("`--force-recreate` is given");
         let recreates_all = forced.or((!defaults.has_rules_3).then_some("a change in place needs `godwit upgrade`"));
         let present = own.clone();
-        let fleets = Fleets::survey(api, project, tenant.as_deref(), &mut own, flags, out).await?;
+        let composed = from_docker::containers(api, project, tenant.as_deref(), flags).await?;
+        let fleets = Fleets::survey(api, project, tenant.as_deref(), &mut own, &composed, flags, out).await?;
         let fleet_keys: Vec<_> = fleets.steps.keys().cloned().collect();
         let skipped = Skipped::find(api, project, &own, tenant.as_deref(), flags, out).await?;
-        let mut plan = Self { tenant, strangers, recreates_all, skipped, fleets, ..Self::default() };
+        let mut plan = Self { tenant, strangers, recreates_all, skipped, fleets, composed, ..Self::default() };
         for service in &project.services {
             if plan.skipped.has(&service.container_name())
                 || service.is_further_replica() && fleet_keys.contains(&service.name)
@@ -207,7 +214,9 @@ impl<'a> Plan<'a> {
                 handover: super::jobs::Handover::new(flags.timeout),
                 is_built: false,
                 fill: Fill::default(),
+                has_stale_tag: false,
                 from_docker: Vec::new(),
+                unnamed_volumes: Vec::new(),
                 losses: Vec::new(),
                 fleet: plan.fleets.steps.remove(&service.name),
                 is_awaited: project
@@ -316,6 +325,7 @@ impl<'a> Plan<'a> {
 
     /// Finds the further services that need a new revision or container, chooses their sites, and checks all but their images.
     async fn add_deployments(&mut self, api: &ApiClient, out: Out) -> Result<(), CliError> {
+        images::pass_over_stale_tags(api, &mut self.steps).await;
         self.outdate_jobs();
         let mut added = Vec::new();
         for index in 0..self.steps.len() {

@@ -2,7 +2,7 @@
 //!
 //! Invariant: an upgrade of Godwit or of the rules alone recreates no container. Under rules 2 the digest is that of 0.1.0.
 
-use godwit_api::lasting::{DIGEST, NO_BACKUP, NO_PROTECTION, Source};
+use godwit_api::lasting::{DIGEST, IMAGE, NO_BACKUP, NO_PROTECTION, Source};
 use godwit_api::view::{ConstraintsView, Deploy, ReservationView, SpecView};
 use godwit_options::NEVER_PULL;
 use godwit_protocol::bounded::{List, Text};
@@ -14,9 +14,6 @@ use crate::client::{ApiClient, containers, profiles};
 use crate::compose::{Condition, PullPolicy, Service};
 use crate::deployment::{dependencies, process};
 use crate::terminal::error::CliError;
-
-/// The label with the image's name in the file.
-pub(super) const IMAGE: &str = "godwit.compose.image";
 
 /// The label of the containers that were created under rules 3 or later.
 pub(super) const FORMAT: &str = "godwit.compose.format";

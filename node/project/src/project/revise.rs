@@ -1,6 +1,8 @@
 //! Changes a service's container in place, and decides when that cannot work.
 
-use godwit_api::view::{ChangeOutcome, ContainerState, Deploy, NOT_REVISABLE, Revise, Revised, RevisionOutcome};
+use godwit_api::view::{
+    ChangeOutcome, ContainerState, Deploy, NOT_REVISABLE, Revise, Revised, RevisionOutcome, STALE_TAG,
+};
 use godwit_options::build;
 use godwit_protocol::Millis;
 use godwit_protocol::bounded::List;
@@ -139,7 +141,9 @@ impl Step<'_> {
                 rolled_back(name, &revised)
             }
             Ok(revised) => {
-                revised.notes.iter().for_each(|note| eprintln!("note: {note}"));
+                // The plan has printed the note on a stale tag.
+                let is_new = |note: &&String| !(self.has_stale_tag && note.starts_with(STALE_TAG));
+                revised.notes.iter().filter(is_new).for_each(|note| eprintln!("note: {note}"));
                 return Ok(revised.restarts);
             }
             Err(error) => error,

@@ -36,6 +36,9 @@ pub struct ApplyArgs {
     /// Take the project over from Docker Compose: stop its containers after all checks, and start them again after a failure
     #[arg(long)]
     pub from_docker: bool,
+    /// With --from-docker: go on without the files that Docker's containers have written outside their mounts
+    #[arg(long)]
+    pub leave_files: bool,
     /// Change the services at the sites that answer, and list the others and those that need them
     #[arg(long)]
     pub skip_unreachable: bool,
@@ -87,6 +90,7 @@ impl ApplyArgs {
             tenant,
             accept_losses: self.accept_losses,
             from_docker: self.from_docker,
+            leave_files: self.leave_files,
             remove_orphans,
             force_recreate,
             leave_volumes,

@@ -116,6 +116,9 @@ pub struct DeployArgs {
     /// Add a volume (PATH), one that outlives the container (NAME:PATH), or a copy of a path in this directory (./DIR:PATH); `:ro` makes it read-only. Any other host path pins the container, except a small file with `:ro`
     #[arg(long = "volume", short = 'v', value_name = "MOUNT")]
     pub volumes: Vec<String>,
+    /// Copy the paths in this directory that it can write into volumes, which move; the host then sees none of its writes
+    #[arg(long)]
+    pub copy_paths: bool,
     /// Set an environment variable; KEY alone takes the value from this environment
     #[arg(long = "env", short = 'e', value_name = "KEY=VALUE", value_parser = input::variable)]
     pub env: Vec<String>,
@@ -233,10 +236,10 @@ pub async fn deploy(api: &ApiClient, args: DeployArgs, out: Out) -> Result<(), C
         None => None,
     };
     let wants_all_gpus = args.add_devices(&mut HostAccess::default())? == Some(Gpus::All);
-    let (volumes, fleet, wait) = (args.volumes.clone(), args.fleet()?, args.wait);
+    let (volumes, may_copy, fleet, wait) = (args.volumes.clone(), args.copy_paths, args.fleet()?, args.wait);
     let clients = vehicles::resolve(api, &args.clients).await?;
     let mut deploy = request(args, clients, profile.as_ref(), &SiteDefaults::of(api).await?)?;
-    let paths = add_mounts(&volumes, &mut deploy, out)?;
+    let paths = add_mounts(&volumes, may_copy, &mut deploy, out)?;
     if let Some(options) = fleet {
         deploy = paths.packed(&deploy).map_err(|reason| CliError::Input {
             what: "the fleet".to_owned(),
@@ -299,9 +302,10 @@ pub async fn deploy(api: &ApiClient, args: DeployArgs, out: Out) -> Result<(), C
 }
 
 /// Adds the mounts of `--volume`. The working directory counts as the project.
-fn add_mounts(volumes: &[String], deploy: &mut Deploy, out: Out) -> Result<ProjectPaths, CliError> {
+fn add_mounts(volumes: &[String], may_copy: bool, deploy: &mut Deploy, out: Out) -> Result<ProjectPaths, CliError> {
     let base = std::env::current_dir().unwrap_or_else(|_| "/".into());
     let mut list = MountList::new(&base, deploy.constraints.pin == Some(true), &deploy.options.files);
+    list.paths.may_copy = may_copy;
     for text in volumes {
         let added = Mount::parse(text, &base).and_then(|mount| list.add(mount, &mut deploy.options));
         added.map_err(|reason| CliError::Input {

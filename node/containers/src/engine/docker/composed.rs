@@ -1,18 +1,36 @@
-//! Finds the volumes and projects that a user of Docker has made, such as Compose. Neither is ever changed or removed.
+//! Finds the volumes, projects and images that a user of Docker has made, such as Compose. None is ever changed or removed.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bollard::errors::Error::DockerResponseServerError;
-use bollard::models::ContainerSummary;
-use bollard::query_parameters::{ListContainersOptionsBuilder, StartContainerOptions, StopContainerOptions};
+use bollard::models::{ContainerSummary, ContainerSummaryStateEnum, MountPoint};
+use bollard::query_parameters::{
+    InspectContainerOptions, ListContainersOptionsBuilder, StartContainerOptions, StopContainerOptions,
+};
 use bollard::{API_DEFAULT_VERSION, Docker};
 use godwit_deadline::scaled;
 
 use super::LABEL_MESH;
 use crate::ErrorKind;
-use crate::blocking::{QUICK, TRANSFER};
+use crate::blocking::{QUICK, TRANSFER, on_thread};
+
+/// The most files of a container's layer that are named.
+const FILES_MAX: usize = 5;
+
+/// The directories whose files a program makes again, and Docker's own files.
+const SCRATCH: [&str; 9] = [
+    "/tmp",
+    "/run",
+    "/dev",
+    "/var/tmp",
+    "/var/run",
+    "/var/cache",
+    "/var/log",
+    "/sbin/docker-init",
+    "/usr/sbin/docker-init",
+];
 
 async fn connect(socket: &Path, timeout: Duration) -> Result<Docker, ErrorKind> {
     let unreachable = |error| ErrorKind::Unreachable(socket.to_owned(), error);
@@ -24,6 +42,12 @@ fn name_of(container: &ContainerSummary) -> Option<String> {
     // A link adds a name of the form `/OTHER/ALIAS`.
     let mut names = container.names.iter().flatten().map(|name| name.trim_start_matches('/'));
     names.find(|name| !name.contains('/')).or(container.id.as_deref()).map(str::to_owned)
+}
+
+/// The times at which an image was built and last tagged, in the form of RFC 3339.
+pub async fn image_dates(socket: &Path, image: &str) -> Result<[Option<String>; 2], ErrorKind> {
+    let found = connect(socket, QUICK).await?.inspect_image(image).await?;
+    Ok([found.created, found.metadata.and_then(|metadata| metadata.last_tag_time)])
 }
 
 pub struct NamedVolume {
@@ -58,19 +82,68 @@ pub struct ComposedContainer {
     pub ports: Vec<String>,
     /// Its IPv4 address on each network.
     pub addresses: Vec<String>,
+    /// Its number among its service's replicas.
+    pub number: u32,
+    pub is_stopped: bool,
+    /// Whether `docker compose run` has made it.
+    pub is_one_off: bool,
+    pub mounts: Vec<ComposedMount>,
+}
+
+/// A volume of a container, or a bind that it can write.
+pub struct ComposedMount {
+    pub path: String,
+    /// None for a bind.
+    pub volume: Option<String>,
+    /// The path on the host.
+    pub source: String,
+}
+
+impl ComposedMount {
+    fn of(mount: MountPoint) -> Option<Self> {
+        let volume = match mount.typ.as_deref()? {
+            "volume" => Some(mount.name?),
+            "bind" if mount.rw != Some(false) => None,
+            _ => return None,
+        };
+        Some(Self { path: mount.destination?, volume, source: mount.source.unwrap_or_default() })
+    }
+}
+
+fn is_scratch(path: &Path) -> bool {
+    SCRATCH.iter().any(|directory| path.starts_with(directory))
+        || path.iter().any(|part| part == "__pycache__" || part == ".cache")
+        || path.extension().is_some_and(|extension| extension == "pid")
 }
 
 impl ComposedProject<'_> {
-    pub async fn running(&self) -> Result<Vec<ComposedContainer>, ErrorKind> {
-        self.list(&connect(self.0, QUICK).await?, false).await
+    pub async fn containers(&self) -> Result<Vec<ComposedContainer>, ErrorKind> {
+        self.list(&connect(self.0, QUICK).await?).await
+    }
+
+    /// The first few files with content that a running container has written outside its mounts and its scratch directories.
+    pub async fn layer_files(&self, name: &str) -> Result<Vec<String>, ErrorKind> {
+        let docker = connect(self.0, TRANSFER).await?;
+        let found = docker.inspect_container(name, None::<InspectContainerOptions>).await?;
+        let Some(pid) = found.state.and_then(|state| state.pid).filter(|pid| *pid > 0) else { return Ok(Vec::new()) };
+        let mounted = Vec::from_iter(found.mounts.into_iter().flatten().filter_map(|mount| mount.destination));
+        let changes = docker.container_changes(name).await?.into_iter().flatten();
+        let has_data = move |path: &String| {
+            !is_scratch(Path::new(path))
+                && !mounted.iter().any(|mount| Path::new(path).starts_with(mount))
+                && std::fs::symlink_metadata(format!("/proc/{pid}/root{path}"))
+                    .is_ok_and(|its| its.is_file() && its.len() > 0)
+        };
+        let paths = BTreeSet::from_iter(changes.map(|change| change.path));
+        on_thread(move || Ok(paths.into_iter().filter(has_data).take(FILES_MAX).collect())).await
     }
 
     /// Stops or starts those of its containers that have these names, side by side. Tries all, and returns the first error.
     pub async fn switch(&self, names: &[String], is_on: bool) -> Result<(), ErrorKind> {
         // A stop takes as long as the container's grace period.
         let docker = connect(self.0, TRANSFER).await?;
-        let all = self.list(&docker, true).await?;
-        let switch = async |name: &String| match all.iter().any(|one| one.name == *name) {
+        let all = self.list(&docker).await?;
+        let switch = async |name: &String| match all.iter().any(|one| one.name == *name && !one.is_one_off) {
             false => Err(ErrorKind::Unsupported(format!("Docker's project {} has no container {name}", self.1))),
             true if is_on => Ok(docker.start_container(name, None::<StartContainerOptions>).await?),
             true => Ok(docker.stop_container(name, None::<StopContainerOptions>).await?),
@@ -82,16 +155,15 @@ impl ComposedProject<'_> {
         futures::future::join_all(switching).await.into_iter().collect()
     }
 
-    /// Leaves out the containers of `docker compose run`, which may be removed when they stop.
-    async fn list(&self, docker: &Docker, with_stopped: bool) -> Result<Vec<ComposedContainer>, ErrorKind> {
+    async fn list(&self, docker: &Docker) -> Result<Vec<ComposedContainer>, ErrorKind> {
         let filters = HashMap::from([("label", vec![format!("com.docker.compose.project={}", self.1)])]);
-        let options = ListContainersOptionsBuilder::new().all(with_stopped).filters(&filters).build();
+        let options = ListContainersOptionsBuilder::new().all(true).filters(&filters).build();
         let describe = |one: ContainerSummary| {
             let (name, labels) = (name_of(&one)?, one.labels?);
-            if labels.contains_key(LABEL_MESH) || labels.get("com.docker.compose.oneoff").is_some_and(|it| it == "True")
-            {
+            if labels.contains_key(LABEL_MESH) {
                 return None;
             }
+            let number = labels.get("com.docker.compose.container-number").and_then(|number| number.parse().ok());
             let ports = one.ports.into_iter().flatten();
             let networks = one.network_settings.and_then(|settings| settings.networks).into_iter().flatten();
             Some(ComposedContainer {
@@ -99,6 +171,17 @@ impl ComposedProject<'_> {
                 service: labels.get("com.docker.compose.service")?.clone(),
                 ports: ports.filter_map(|port| Some(format!("{}/{}", port.public_port?, port.typ?))).collect(),
                 addresses: networks.filter_map(|(_, network)| network.ip_address).collect(),
+                number: number.unwrap_or(1),
+                is_stopped: !matches!(
+                    one.state,
+                    Some(
+                        ContainerSummaryStateEnum::RUNNING
+                            | ContainerSummaryStateEnum::PAUSED
+                            | ContainerSummaryStateEnum::RESTARTING
+                    )
+                ),
+                is_one_off: labels.get("com.docker.compose.oneoff").is_some_and(|it| it == "True"),
+                mounts: one.mounts.into_iter().flatten().filter_map(ComposedMount::of).collect(),
             })
         };
         Ok(docker.list_containers(Some(options)).await?.into_iter().filter_map(describe).collect())

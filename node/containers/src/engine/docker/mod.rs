@@ -42,7 +42,7 @@ use bollard::query_parameters::{
     ListContainersOptionsBuilder, RemoveContainerOptions, StartContainerOptions, StopContainerOptionsBuilder,
 };
 use bollard::{API_DEFAULT_VERSION, Docker};
-pub use composed::{ComposedContainer, ComposedProject, NamedVolume};
+pub use composed::{ComposedContainer, ComposedMount, ComposedProject, NamedVolume, image_dates};
 pub use create::RUNTIME;
 pub(crate) use create::{GATEWAY_MODE, NETWORK, routes_directly};
 use futures::stream::BoxStream;

@@ -13,6 +13,7 @@ pub(crate) mod changes;
 pub(crate) mod image;
 mod member;
 mod owner;
+mod stale_tag;
 mod substitute;
 mod waiting;
 
@@ -43,6 +44,7 @@ use godwit_protocol::profile::{Instance, Urgency};
 use godwit_protocol::record::revision::{Revision, RevisionOutcome as Outcome};
 use godwit_protocol::{ContainerId, Millis, Signed};
 pub(crate) use owner::Prepared;
+pub(crate) use stale_tag::PastImage;
 
 use crate::admission::{Principal, Way};
 use crate::commands::Commands;
@@ -211,6 +213,9 @@ impl Commands {
         let (mut draft, _) = self.record_of(draft, &caller).await?;
 
         let _hold = self.context.runtime.image_book.hold_arrivals();
+        let present = stored(&state, &container, draft.base).ok_or_else(|| unknown(&container))?.image.id;
+        let passed_over =
+            self.pass_over_stale_tag(&mut draft, present, &PastImage::of_container(&state, &container)).await?;
         let (image, own) = self.choose_image(&state, &draft).await?;
         let (base, trial, offered) = (draft.base, draft.trial, own.map(|id| (id, Text::clipped(ARCH))));
         let order = RevisionOrder { deploy: draft.deploy.clone(), base, image, offered, trial, signed: None };
@@ -220,6 +225,7 @@ impl Commands {
         let changes = Changes::between(&draft.present, &draft.deploy, new_image.is_some());
         let mut revised = Revised::new(container, base, RevisionOutcome::Unchanged);
         (revised.changes, revised.restarts) = (changes.fields.clone(), changes.restarts);
+        revised.notes.extend(passed_over.clone());
         if changes.fields.is_empty() {
             if may_wait && !draft.is_dry_run {
                 self.cancel_waiting(&mut revised, &caller).await?;
@@ -248,6 +254,7 @@ impl Commands {
                 }
                 _ => problem,
             })?;
+        revised.notes.extend(passed_over);
         if matches!(draft.image, ImageWish::OfRevision(_)) && revised.restarts {
             revised
                 .notes

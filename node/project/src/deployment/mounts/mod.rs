@@ -49,6 +49,12 @@ pub struct ProjectPaths {
     binds: Vec<ProjectBind>,
     /// The paths that it gets as copied files or as true binds, and so shares with no volume.
     unshared: Vec<PathBuf>,
+    /// Those of them that it can write.
+    written_on_host: Vec<PathBuf>,
+    /// Whether the user has chosen copies for the paths that containers write.
+    pub may_copy: bool,
+    /// Docker's names for the project's volumes that only bind a path.
+    pub binding_volumes: Vec<String>,
     /// The volumes for its binds, after [`share`].
     pub volumes: Vec<PathVolume>,
     /// The site that the user has named for it.
@@ -153,6 +159,7 @@ impl MountList {
                 return Ok(());
             }
             _ => {
+                self.paths.written_on_host.extend(inside.filter(|_| !mount.read_only).map(Path::to_owned));
                 let source = cleaned(source).into_os_string().into_string().map_err(|_| "the path is not UTF-8")?;
                 let bind = HostBind::new(source, mount.target, mount.read_only);
                 options.host.binds.push(build!(HostBind {

@@ -13,7 +13,7 @@ impl ProjectPaths {
         let (mut deploy, mut total) = (deploy.clone(), Unpacked::default());
         let options = &mut deploy.options;
         let directories = self.volumes.iter().filter(|one| is_read_only_copy(&one.name) && !one.source.is_file());
-        for PathVolume { name, source, shown, nested } in directories {
+        for PathVolume { name, source, shown, nested, .. } in directories {
             let refusal = |why: String| format!("binds {shown}, which a fleet cannot carry: {why}");
             options.named_volumes.remove(name);
             for mount in options.volume_mounts.extract_if(.., |mount| mount.volume == *name) {

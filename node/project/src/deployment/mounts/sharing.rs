@@ -26,6 +26,8 @@ pub struct PathVolume {
     pub shown: String,
     /// The paths in it that are volumes of their own.
     pub nested: Vec<PathBuf>,
+    /// A user that must still choose between this copy and a pin, because the path is written.
+    pub undecided: Option<String>,
 }
 
 /// A service, or the container of `godwit deploy`.
@@ -42,6 +44,13 @@ pub fn share(project: &str, users: &mut [PathUser<'_>]) -> BTreeSet<String> {
     let binds = || users.iter().flat_map(|user| &user.paths.binds);
     let is_written = |path: &PathBuf| binds().any(|bind| !bind.read_only && path.starts_with(&bind.source));
     let written: BTreeSet<PathBuf> = binds().map(|bind| bind.source.clone()).filter(is_written).collect();
+    let mut undecided = Vec::new();
+    for user in users.iter().filter(|user| !user.paths.may_copy) {
+        undecided.extend(
+            user.paths.binds.iter().filter(|bind| !bind.read_only).map(|bind| (bind.source.clone(), user.name)),
+        );
+    }
+    let on_host = Vec::from_iter(users.iter().flat_map(|user| &user.paths.written_on_host).cloned());
     let mut all_notes = BTreeSet::new();
     for user in users {
         let mut notes = BTreeSet::new();
@@ -64,7 +73,12 @@ pub fn share(project: &str, users: &mut [PathUser<'_>]) -> BTreeSet<String> {
             user.deploy.options.mount_volume(mount, true);
             if user.paths.volumes.iter().all(|volume| volume.name != name) {
                 let nested = below(&written, &bind.source).map(Path::to_owned).collect();
-                user.paths.volumes.push(PathVolume { name, source, shown, nested });
+                // A copy would not see what a pinned container writes to the host's path.
+                let misses_writes = !user.paths.may_copy
+                    && on_host.iter().any(|path| path.starts_with(&bind.source) || bind.source.starts_with(path));
+                let writer = undecided.iter().find(|(path, _)| bind.source.starts_with(path)).map(|(_, name)| *name);
+                let undecided = writer.or(misses_writes.then_some(user.name)).map(str::to_owned);
+                user.paths.volumes.push(PathVolume { name, source, shown, nested, undecided });
             }
         }
         for path in &user.paths.unshared {

@@ -1,4 +1,5 @@
-# A project as it is written for Docker Compose, with no limits and no setting for Godwit.
+# A project as it is written for Docker Compose, with no limits and one setting for Godwit.
+x-godwit: { copy_paths: true }
 services:
   web:
     image: php
