@@ -47,7 +47,7 @@ fn a_restore_keeps_other_commands_away() -> Result<()> {
     godwit_tests::store::import_busybox(mesh.node(1))?;
     says(
         &mesh,
-        "echo correct-horse-battery >password; godwit backup store add disk /srv/disk --password-file password",
+        "echo correct-horse-battery >password; godwit backup store add disk /srv/disk --same-disk --password-file password",
         "",
     )?;
     // The restore waits in its stop until the process is killed.

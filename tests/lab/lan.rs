@@ -135,7 +135,7 @@ fn a_restore_and_a_macvlan_file_give_addresses_that_teardown_removes() -> Result
     crate::stores::use_hosts_restic(s1)?;
     s1.site().shell(
         "mkdir /mnt/backups; echo a-password-for-this-test >/tmp/password
-        godwit backup store add vault /mnt/backups --password-file /tmp/password
+        godwit backup store add vault /mnt/backups --same-disk --password-file /tmp/password
         godwit backup create till --store vault; godwit backup restore till --replace",
     )?;
     mesh.until("the restored container answers", LONG, |_| Workload::on_lan(lab, "10.99.0.150")?.count())?;

@@ -51,7 +51,7 @@ fn the_history_outlasts_a_lost_seat_a_rebuild_and_the_ledgers_limit() -> Result<
 
     let (store, password) = (dir.join("store").display().to_string(), first.path("password"));
     first.put(&password, b"correct-horse-battery")?;
-    first.say(&["backup", "store", "add", "disk", &store, "--password-file", &password])?;
+    first.say(&["backup", "store", "add", "disk", &store, "--same-disk", "--password-file", &password])?;
     first.stop()?;
     first.run_with(vec!["--set".to_owned(), "ledger_limit_mb=1".to_owned()]);
     first.start()?;

@@ -41,7 +41,7 @@ fn the_timer_of_stores_ends_with_the_last_one_also_at_a_site_that_missed_its_rem
     let (present, away) = (mesh.node(1), mesh.node(2));
     let (store, password) = (format!("{}/store", present.data()), format!("{}/password", present.data()));
     present.put(&password, b"correct-horse-battery")?;
-    present.say(&["backup", "store", "add", "disk", &store, "--password-file", &password])?;
+    present.say(&["backup", "store", "add", "disk", &store, "--same-disk", "--password-file", &password])?;
     mesh.until("the site has the store", LONG, |_| expect_stores(away, 1))?;
     away.stop()?;
     let before = idle_runs(present)?;

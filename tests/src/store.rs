@@ -8,13 +8,15 @@ use crate::Node;
 /// The password of every store.
 pub const PASSWORD: &str = "correct-horse-battery";
 
-/// Runs `godwit backup store add` with these arguments, which have no quotes.
+/// Runs `godwit backup store add` with these arguments, which have no quotes. A directory may be on the site's own disk.
 ///
 /// # Errors
 /// When the site refuses.
 pub fn add_store(node: &Node, arguments: &str) -> Result<Value> {
     node.site().put(format!("{PASSWORD}\n").as_bytes(), "/root/password")?;
-    node.ask(&Vec::from_iter(format!("backup store add {arguments} --password-file /root/password").split_whitespace()))
+    let is_directory = arguments.split(' ').nth(1).is_some_and(|location| location.starts_with('/'));
+    let command = format!("backup store add {arguments} --password-file /root/password");
+    node.ask(&Vec::from_iter(command.split_whitespace().chain(is_directory.then_some("--same-disk"))))
 }
 
 /// Makes an empty repository that restic opens at once. With a key from `restic init`, each command first spends half a second

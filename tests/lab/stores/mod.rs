@@ -9,6 +9,7 @@ mod projects;
 mod restoring;
 mod schedules;
 mod shared_store;
+mod shares;
 mod verify;
 mod volume_data;
 
@@ -112,7 +113,8 @@ fn a_service_is_backed_up_from_another_site_and_restored_in_place() -> Result<()
     ensure!(admin.show(&["ps"])?.contains(" s old"));
     mesh.until("the owner shows the backup's age", LONG, |_| owner.complains("age_ms"))?;
     ensure!(owner.get("/metrics")?.contains("godwit_backup_age_ms{"));
-    Ok(())
+    godwit(admin, "update db --backup-every off")?;
+    shares::scenario(owner, admin)
 }
 
 #[test]

@@ -25,6 +25,12 @@ pub struct BackupBook {
     /// The backups that restores are reading, by their ids, each with the time of its last use.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub pins: BTreeMap<String, Time>,
+    /// Whether each store was added with `--same-disk`, and the time of that change of the store. A store of 0.4.0 has no entry.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    same_disk: BTreeMap<String, (Time, bool)>,
+    /// The stores that this site has seen on another disk, each with the time of its last change. No other site hears of this.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    mounted: BTreeMap<String, Time>,
 }
 
 /// The verdict of a `restic check`.
@@ -69,6 +75,7 @@ impl BackupBook {
         self.records.extend(newer(&other.records, &self.records, usize::MAX));
         self.checks.extend(newer(&other.checks, &self.checks, usize::MAX));
         self.pins.extend(newer(&other.pins, &self.pins, usize::MAX));
+        self.same_disk.extend(newer(&other.same_disk, &self.same_disk, usize::MAX));
     }
 
     /// The next message for a site that has `known`; none if it lacks nothing.
@@ -78,7 +85,18 @@ impl BackupBook {
         // The addressee drops the check of a store that it does not know yet.
         let checks = newer(&self.checks, &known.checks, if stores.is_empty() { STORES_SENT } else { 0 });
         let pins = newer(&self.pins, &known.pins, RECORDS_SENT);
-        Some(Self { stores, records, checks, pins }).filter(|news| *news != Self::default())
+        let same_disk = newer(&self.same_disk, &known.same_disk, RECORDS_SENT);
+        Some(Self { stores, records, checks, pins, same_disk, ..Self::default() })
+            .filter(|news| *news != Self::default())
+    }
+
+    /// The message with one store.
+    #[must_use]
+    pub fn news_of_store(&self, name: &str) -> Self {
+        let mut news = Self::default();
+        news.stores.extend(self.stores.get(name).map(|entry| (name.to_owned(), entry.clone())));
+        news.same_disk.extend(self.same_disk.get(name).map(|entry| (name.to_owned(), *entry)));
+        news
     }
 
     /// The removals of stores that `news` still has; none if there are none.
@@ -93,6 +111,26 @@ impl BackupBook {
     pub fn set_store(&mut self, name: &str, store: Option<BackupStore>, now: Time) {
         let entry = self.stores.entry(name.to_owned()).or_default();
         *entry = (now.max(Time(entry.0.0.saturating_add(1))), store);
+    }
+
+    /// Records whether the last change of a store has asked for `--same-disk`.
+    pub fn set_same_disk(&mut self, name: &str, same_disk: bool) {
+        self.same_disk.extend(self.stores.get(name).map(|(changed, _)| (name.to_owned(), (*changed, same_disk))));
+    }
+
+    /// Records that this site has seen a store on another disk than its own. `changed` is the time of the store's last change.
+    pub fn set_mounted(&mut self, name: &str, changed: Time) {
+        self.mounted.insert(name.to_owned(), changed);
+    }
+
+    /// Whether a store may be on this machine's own disk; none if 0.4.0 has added it, and this site has never seen it elsewhere.
+    #[must_use]
+    pub fn allows_own_disk(&self, name: &str) -> Option<bool> {
+        let (changed, _) = self.stores.get(name)?;
+        if self.mounted.get(name) == Some(changed) {
+            return Some(false);
+        }
+        self.same_disk.get(name).filter(|(at, _)| at == changed).map(|(_, same_disk)| *same_disk)
     }
 
     /// Enters a verdict that wins over the present one, and that counts as later than the store's last change.
@@ -121,6 +159,22 @@ mod tests {
         let older = format!(r#"{{"stores":{{}},"records":{{"{container}":{{"changed":5}}}}}}"#);
         whole.merge(&serde_json::from_str(&older).unwrap());
         assert!(whole.records[&container].newest.is_some());
+    }
+
+    #[test]
+    fn a_store_that_a_site_has_seen_mounted_must_stay_so_there_until_it_is_added_again() {
+        let (mut here, mut there) = (BackupBook::default(), BackupBook::default());
+        here.set_store("vault", Some(BackupStore::default()), Time(1));
+        assert_eq!(here.allows_own_disk("vault"), None);
+        here.set_mounted("vault", Time(1));
+        there.merge(&here.news_for(&there).unwrap());
+        assert_eq!([&here, &there].map(|book| book.allows_own_disk("vault")), [Some(false), None]);
+        for same_disk in [true, false] {
+            there.set_store("vault", Some(BackupStore::default()), Time(1));
+            there.set_same_disk("vault", same_disk);
+            here.merge(&there.news_for(&here).unwrap());
+            assert_eq!(here.allows_own_disk("vault"), Some(same_disk));
+        }
     }
 
     #[test]

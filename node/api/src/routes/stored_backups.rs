@@ -50,7 +50,8 @@ async fn list_backup_stores(State(api): State<Api>) -> Answer<Vec<BackupStoreVie
 
 /// Add a store for all sites that command for the operator, or replace its secrets.
 ///
-/// The repository is created if the location has none.
+/// The repository is created if the location has none. If a reachable site cannot open it, the store is added, and the answer is an
+/// error.
 #[utoipa::path(post, path = "/v1/backup-stores", request_body = BackupStore,
     responses((status = CREATED, body = BackupStoreView), (status = "default", body = ApiProblem)))]
 async fn add_backup_store(State(api): State<Api>, Body(store): Body<BackupStore>) -> Created<BackupStoreView> {
@@ -85,6 +86,8 @@ async fn remove_backup(
 }
 
 /// Back a container up into a store, with its whole group.
+///
+/// A backup that lacks a part, such as a writable host path, stays in the store, and the answer is an error that names it.
 #[utoipa::path(post, path = "/v1/containers/{container}/backups", request_body = CreateBackup,
     params(("container" = String, Path, description = "Container name, id or unique id prefix.")),
     responses((status = CREATED, body = CreatedBackup), (status = "default", body = ApiProblem)))]

@@ -27,6 +27,9 @@ pub struct BackupStore {
     pub ssh_key: Option<String>,
     /// For SFTP: the host's lines of `known_hosts`; the key that it shows at first if absent.
     pub known_hosts: Option<String>,
+    /// For a directory: accept one on the machine's own disk, whose backups are lost with that disk.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub same_disk: bool,
 }
 
 impl BackupStore {
@@ -233,6 +236,9 @@ pub struct RestoredBackup {
     pub resumed: bool,
     /// Each volume that was replaced, with the name under which the site keeps it.
     pub kept_aside: BTreeMap<String, String>,
+    /// The parts of the backup that were asked for and are not restored, such as the memory. `notes` has these lines too.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub failed: Vec<String>,
     /// Remarks for the user.
     pub notes: Vec<String>,
 }

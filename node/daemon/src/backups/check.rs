@@ -68,7 +68,8 @@ impl Backups {
                 backoffs.reset(&store);
             }
         }
-        let (stores, mut findings, mut metrics) = (self.book.lock().stores.clone(), Vec::new(), Vec::new());
+        let (stores, mut metrics) = (self.book.lock().stores.clone(), Vec::new());
+        let mut findings = self.mount_findings.lock().clone();
         for (name, (added, store)) in stores {
             let Some(store) = store else { continue };
             let (last, mut is_overdue) = (self.book.lock().checks.get(&name).cloned(), false);

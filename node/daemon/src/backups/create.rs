@@ -12,6 +12,7 @@ use godwit_containers::blocking::in_background;
 use godwit_containers::migration::saved::Unpacked;
 use godwit_containers::traits::ImageOps;
 use godwit_ledger::state::State;
+use godwit_options::RunOptions;
 use godwit_options::clock::now;
 use godwit_protocol::{ContainerId, Hash, Millis, Time};
 use serde::Deserialize;
@@ -28,8 +29,11 @@ use crate::context::SiteContext;
 use crate::problem::{engine, unknown};
 use crate::spec::{self, Registered};
 
-/// The end of the note on a backup that lacks a writable layer.
-pub(super) const WITHOUT_LAYER: &str = "only the volumes are in the backup: the engine hides its other files";
+/// The label that lists, with commas, the host paths that a container's backups leave out on purpose.
+const EXCLUDE: &str = "godwit.backup.exclude";
+
+/// A backup that is in the store, and the failure if it lacks a part.
+pub(super) type Taken = (CreatedBackup, Option<ApiProblem>);
 
 /// The last line of `restic backup --json`.
 #[derive(Deserialize)]
@@ -54,14 +58,15 @@ pub(super) enum Occasion<'a> {
 
 impl Occasion<'_> {
     /// The schedule's newest backup as one of the time `taken_ms`, if it has the state with this digest.
-    fn confirm(self, digest: &str, taken_ms: Time) -> Option<CreatedBackup> {
+    fn confirm(self, digest: &str, taken_ms: Time) -> Option<Taken> {
         let Self::Schedule(Some(newest)) = self else { return None };
-        (newest.state_digest.as_deref() == Some(digest)).then(|| CreatedBackup {
+        let confirmed = CreatedBackup {
             backup: BackupView { taken_ms, ..newest.view.clone() },
             added_bytes: 0,
             frozen_ms: Millis(0),
             notes: Vec::new(),
-        })
+        };
+        (newest.state_digest.as_deref() == Some(digest)).then_some((confirmed, None))
     }
 }
 
@@ -75,7 +80,7 @@ fn state_digest(state: &State, container: &ContainerId, content: &[u8]) -> Strin
     let settings = (settings, services(state, container), state.fleet_of(container).map(|fleet| &fleet.terms));
     // Settings that are too large to encode count as changed.
     let encoded = godwit_protocol::codec::encode(&settings).unwrap_or_else(|_| rand::random::<[u8; 16]>().to_vec());
-    format!("{:.32}", Hash::of_parts("godwit/backup", &[&encoded[..], content]).to_string())
+    format!("{:.32}", Hash::of_parts("godwit/whole-backup", &[&encoded[..], content]).to_string())
 }
 
 impl Backups {
@@ -97,10 +102,16 @@ impl Backups {
         let store =
             self.store(request.store.or(self.schedule_of(&state, &container).map(|its| its.store)).as_deref())?;
         let mut writer = self.writer(&store.name).await;
-        let created = self.take(container, (&store, &mut writer), request.memory, Occasion::Command, progress).await;
-        let created = created.map_err(ApiProblem::from);
-        self.record(container, &store.name, created.as_ref().ok().map(|it| &it.backup), created.as_ref().err()).await;
-        created
+        match self.take(container, (&store, &mut writer), request.memory, Occasion::Command, progress).await {
+            Ok((created, lack)) => {
+                self.record(container, &store.name, Some(&created.backup), lack.as_ref()).await;
+                lack.map_or(Ok(created), Err)
+            }
+            Err(Stopped { problem, .. }) => {
+                self.record(container, &store.name, None, Some(&problem)).await;
+                Err(problem)
+            }
+        }
     }
 
     /// Notes the outcome of an attempt for all members. A conflict, such as a handoff, passes by itself and is no failure.
@@ -144,7 +155,7 @@ impl Backups {
         with_memory: bool,
         occasion: Occasion<'_>,
         progress: Progress<'_>,
-    ) -> Result<CreatedBackup, Stopped> {
+    ) -> Result<Taken, Stopped> {
         let (restic, scratch) = (Restic::new(self, store)?, Scratch::new(&self.context)?);
         // This also spares the container a freeze while the store does not answer.
         writer.clean_up(&restic).await?;
@@ -164,7 +175,7 @@ impl Backups {
         }
         let surroundings = self.surroundings(&state, &container).await;
         let (to, context) = (files.clone(), Arc::clone(&self.context));
-        let (manifest, memory, data, notes) =
+        let (manifest, memory, data, gaps) =
             blocking(move || in_background(|| export(&pack, &to, &context, &state, surroundings))).await?;
         for image in manifest.containers.iter().map(|one| one.image).collect::<BTreeSet<_>>() {
             let directory = files.join(IMAGES).join(image.to_string());
@@ -175,14 +186,19 @@ impl Backups {
         let backup = BackupView { taken_ms: saved.taken, memory, scheduled, ..manifest.describe(&files) };
         let mut tags = format!(",data={:.32}", data.to_string());
         // An incomplete backup is never confirmed, so that its lack stays reported.
-        if !notes.iter().any(|note| note.ends_with(WITHOUT_LAYER)) {
+        if gaps.is_empty() {
             tags += &format!(",state={digest}");
         }
         let (backup, added_bytes) =
             self.send((store, writer), &files, backup, (scheduled.then_some(container), &tags), progress).await?;
         let frozen_ms = Millis(saved.frozen.as_millis().try_into().unwrap_or(u64::MAX));
         info!(%container, store = store.name, backup = backup.backup, added_bytes, frozen_ms = frozen_ms.0, "took a backup");
-        Ok(CreatedBackup { backup, added_bytes, frozen_ms, notes })
+        let lack = (!gaps.is_empty()).then(|| {
+            let (parts, remedies): (Vec<_>, Vec<_>) = gaps.into_iter().unzip();
+            ApiProblem::new(Kind::Conflict, format!("the backup {} lacks {}", backup.backup, parts.join(", and ")))
+                .remedy(remedies.join("; "))
+        });
+        Ok((CreatedBackup { backup, added_bytes, frozen_ms, notes: Vec::new() }, lack))
     }
 
     /// Uploads a backup's files, tagged with its schedule and `more_tags`. Returns its complete view, and the bytes that were new.
@@ -205,17 +221,34 @@ impl Backups {
     }
 }
 
+/// A part of a container's data that its backup lacks, and the remedy.
+type Gap = (String, String);
+
+/// The gap for the host paths to which a container can write data, unless its label excludes them. Blocks.
+fn host_path_gap(name: &str, options: &RunOptions) -> Option<Gap> {
+    let excluded = || options.labels.get(EXCLUDE).into_iter().flat_map(|list| list.split(',')).map(str::trim);
+    let is_excluded = |path: &String| excluded().any(|it| Path::new(it) == Path::new(path));
+    // A socket or a device holds no data.
+    let holds_data = |path: &String| fs::metadata(path).ok().is_none_or(|it| it.is_dir() || it.is_file());
+    let binds = options.host.binds.iter().filter(|bind| !bind.read_only && !is_excluded(&bind.target));
+    let paths = binds.map(|bind| &bind.source).filter(|path| !is_excluded(path) && holds_data(path));
+    let paths = Vec::from_iter(paths.map(String::as_str));
+    let all = Vec::from_iter(excluded().chain(paths.iter().copied())).join(",");
+    let remedy = format!("keep that data in a volume, or leave it out on purpose with the label `{EXCLUDE}={all}`");
+    (!paths.is_empty()).then(|| (format!("what {name} keeps on the host in {}", paths.join(", ")), remedy))
+}
+
 /// Turns a checkpoint into a backup's files, without the images. Also returns whether it has memory, its data's digest, and
-/// remarks. Blocks.
+/// its gaps. Blocks.
 fn export(
     pack: &Path,
     files: &Path,
     context: &SiteContext,
     state: &State,
     surroundings: Surroundings,
-) -> Result<(Manifest, bool, Hash, Vec<String>), ApiProblem> {
+) -> Result<(Manifest, bool, Hash, Vec<Gap>), ApiProblem> {
     let checkpoint = Arc::new(Unpacked::open_group(pack).map_err(local)?);
-    let (mut containers, mut notes, mut written) = (Vec::new(), Vec::new(), BTreeSet::new());
+    let (mut containers, mut gaps, mut written) = (Vec::new(), Vec::new(), BTreeSet::new());
     for member in checkpoint.members() {
         let (deploy, mut volumes) = (&member.spec.deploy, BTreeMap::new());
         for at in member.volume_paths() {
@@ -227,9 +260,11 @@ fn export(
             }
             volumes.insert(at, name);
         }
-        let binds = deploy.options.host.binds.iter().filter(|bind| !bind.read_only);
-        notes.extend(binds.map(|bind| format!("the host path {} is not in the backup", bind.source)));
-        notes.extend(member.lacks_layer().then(|| format!("of {} {WITHOUT_LAYER}", deploy.name)));
+        gaps.extend(host_path_gap(&deploy.name, &deploy.options));
+        gaps.extend(member.lacks_layer().then(|| {
+            let part = format!("the files of {} outside its volumes, which the engine hides", deploy.name);
+            (part, "see `godwit doctor` at its site".to_owned())
+        }));
         let registered = Registered::of(state, &deploy.container).ok_or_else(|| unknown(&deploy.container))?;
         // A default host name stays one, or the next `apply` would take it for a change.
         let mut request = Deploy { hostname: deploy.hostname.clone(), ..spec::request_of(deploy.clone(), registered) };
@@ -248,7 +283,7 @@ fn export(
     checkpoint.export_rest(&files.join(STATE)).map_err(local)?;
     let manifest = Manifest { surroundings, ..Manifest::new(containers) };
     manifest.write(files).and_then(|()| godwit_disk::remove_tree(pack)).map_err(local)?;
-    Ok((manifest, checkpoint.is_resumable(), checkpoint.data_digest(), notes))
+    Ok((manifest, checkpoint.is_resumable(), checkpoint.data_digest(), gaps))
 }
 
 pub(super) async fn upload(

@@ -22,6 +22,7 @@ mod location;
 mod locks;
 pub mod manifest;
 mod naming;
+mod own_disk;
 mod project;
 mod restic;
 mod restore;
@@ -62,7 +63,7 @@ use super::context::SiteContext;
 use super::failover::Protector;
 use super::loop_core::LoopHandle;
 use super::remote::Remote;
-use super::states::States;
+use super::states::{States, StoreFinding};
 
 /// Receives the bytes of a transfer that are done, and their total.
 pub(super) type Progress<'a> = &'a (dyn Fn(u64, u64) + Send + Sync);
@@ -88,6 +89,8 @@ pub(super) struct Backups {
     /// The time of the last `godwit backup rm`, which may have made room.
     removed: Mutex<Option<Instant>>,
     fetched: tokio::sync::Mutex<blocks::Fetched>,
+    /// The stores whose directories are on this machine's own disk although nobody has asked for that.
+    mount_findings: Mutex<Vec<StoreFinding>>,
 }
 
 /// The right to write into a store. A site takes one backup at a time for each, which bounds the copies on its disk.
@@ -145,8 +148,10 @@ impl Backups {
             locks: Mutex::default(),
             removed: Mutex::default(),
             fetched: Default::default(),
+            mount_findings: Mutex::default(),
         });
         Arc::clone(&this).keep_shared();
+        Arc::clone(&this).keep_mounts_known();
         Arc::clone(&this).keep_retention();
         Arc::clone(&this).keep_blocks();
         Arc::clone(&this).keep_checked(states.clone());

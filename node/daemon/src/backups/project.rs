@@ -238,6 +238,8 @@ impl ProjectRestore {
         let request = build!(RestoreBackup { backup, store, tenant, replace, site, files_only, default_constraints });
         self.site.progress(&name, format!("restore {names}"), 0, 0);
         let restored = Box::pin(Arc::clone(&self.site).restore_backup(request, self.tenancy.clone())).await;
+        let lacks = restored.iter().flat_map(|one| &one.failed);
+        self.report.failed.extend(lacks.map(|lack| format!("{names}: {lack}")));
         restored.map(|one| self.report.restored.push(one)).map_err(|problem| self.fail(&names, &problem)).is_ok()
     }
 
@@ -293,9 +295,8 @@ impl ProjectRestore {
                     self.fail(&name, problem);
                 }
                 Err(ApiProblem { error, .. }) => {
-                    let note =
-                        format!("the backup of {name} cannot be read, so none of its files is restored: {error}");
-                    self.report.notes.push(note);
+                    let why = format!("{name}: its backup cannot be read, so none of its files is restored: {error}");
+                    self.report.failed.push(why);
                 }
             }
             revisions.push(manifest.ok().and_then(|its| its.surroundings.fleet.and(its.surroundings.revision)));

@@ -30,6 +30,7 @@ use tokio::time::{interval, sleep, timeout};
 
 use super::location::Location;
 use super::locks::SeenLocks;
+use super::own_disk::{is_on_own_disk, not_mounted};
 use super::{Backups, Progress, local};
 use crate::context::SiteContext;
 
@@ -175,6 +176,8 @@ pub struct Restic<'a> {
     /// The keys and the settings of ssh, in the run directory.
     files: TempDir,
     options: Vec<String>,
+    /// Whether a run fails while the store's directory is on the machine's own disk.
+    pub(super) needs_mount: bool,
 }
 
 impl<'a> Restic<'a> {
@@ -205,7 +208,8 @@ impl<'a> Restic<'a> {
             }
             options.push(format!("--option=sftp.command=ssh -F {} store -s sftp", put(SSH_CONFIG, &settings)?));
         }
-        Ok(Self { context, store, locks, files, options })
+        let needs_mount = backups.book.lock().allows_own_disk(&store.name) == Some(false);
+        Ok(Self { context, store, locks, files, options, needs_mount })
     }
 
     /// The host name in this site's locks.
@@ -258,7 +262,21 @@ impl<'a> Restic<'a> {
         }
     }
 
+    /// Fails if the store's share is not mounted. Its mount point may have a repository too, which would take the backups.
+    async fn check_mounted(&self) -> Result<(), Failure> {
+        let (true, Ok(Location::Directory(directory))) = (self.needs_mount, Location::of(self.store)) else {
+            return Ok(());
+        };
+        let problem = match Box::pin(is_on_own_disk(self.context, directory)).await {
+            Ok(false) => return Ok(()),
+            Ok(true) => not_mounted(&self.store.name),
+            Err(problem) => problem,
+        };
+        Err(Failure { cause: Cause::Unreachable, output: String::new(), lacks_lock: false, problem })
+    }
+
     async fn run_in(&self, directory: &Path, arguments: &[&str], progress: Progress<'_>) -> Result<String, Failure> {
+        self.check_mounted().await?;
         let (mut output, mut messages) = (String::new(), String::new());
         let _cache = self.context.disk.backup_cache.read().await;
         let ended = async {
@@ -273,7 +291,10 @@ impl<'a> Restic<'a> {
             }
             watched
         };
-        let Err(error) = ended.await else { return Ok(output) };
+        let ended = ended.await;
+        // restic creates the directories that it misses, so it can succeed although the share has gone meanwhile.
+        self.check_mounted().await?;
+        let Err(error) = ended else { return Ok(output) };
         let mut lacks_lock = ["unable to create lock", "Save(<lock/"].iter().any(|sign| messages.contains(sign));
         // restic 0.14 may crash on a full disk before it has named the cause.
         if let Ok(Location::Directory(path)) = Location::of(self.store)

@@ -212,8 +212,8 @@ impl Commands {
     /// The report of a restore that has changed nothing yet.
     pub(super) fn blank_report(&self, plan: &RestorePlan) -> RestoredBackup {
         let (backup, site_name) = (plan.found.view.clone(), self.context.name_of(&self.context.me));
-        let (containers, volumes, resumed, kept_aside, notes) = Default::default();
-        RestoredBackup { backup, site_name, containers, volumes, resumed, kept_aside, notes }
+        let (containers, volumes, resumed, kept_aside, failed, notes) = Default::default();
+        RestoredBackup { backup, site_name, containers, volumes, resumed, kept_aside, failed, notes }
     }
 
     /// Makes all checks that are possible while the replaced containers exist. Returns the result of [`Self::admit_data`].
@@ -425,7 +425,13 @@ impl Commands {
         if with_memory && created.iter().any(|(saved, _)| saved.has_memory()) {
             match task.resume_restored(created.clone()).await {
                 Ok(()) => report.resumed = true,
-                Err(problem) => report.notes.push(format!("its memory cannot be restored here: {problem}")),
+                Err(problem) => {
+                    let lack = format!(
+                        "its memory cannot be restored here: {problem}. It starts from its files, as with `--files-only`"
+                    );
+                    report.notes.push(lack.clone());
+                    report.failed.push(lack);
+                }
             }
         }
         if !report.resumed {

@@ -13,7 +13,7 @@ use godwit_options::BackupSchedule;
 use godwit_options::clock::now;
 use godwit_protocol::{ContainerId, Epoch, Millis, OperatorId, SiteId, Time};
 
-use super::create::{Occasion, WITHOUT_LAYER};
+use super::create::Occasion;
 use super::restic::Restic;
 use super::{Backups, Setback, Stopped, catalog, noted, status};
 use crate::activity::Request;
@@ -225,13 +225,11 @@ impl Backups {
                 Err(Stopped { setback: Setback::Memory, problem }) => {
                     let lack = ApiProblem::new(Kind::Failed, format!("its last backup has only the files: {problem}"))
                         .remedy("see `godwit check`, or run `godwit update` with `--backup-memory=false`");
-                    (self.take(container, (&store, &mut writer), false, occasion, &|_, _| ()).await?, Some(lack))
+                    let (created, gap) = self.take(container, (&store, &mut writer), false, occasion, &|_, _| ()).await?;
+                    (created, gap.or(Some(lack)))
                 }
-                taken => (taken?, None),
+                taken => taken?,
             };
-        let partial = created.notes.iter().find(|note| note.ends_with(WITHOUT_LAYER));
-        let lack =
-            lack.or(partial.map(|note| ApiProblem::new(Kind::Failed, note).remedy("see `godwit doctor` at its site")));
         self.record(container, &store.name, Some(&created.backup), lack.as_ref()).await;
         Ok(())
     }

@@ -146,7 +146,7 @@ impl Selection {
             }
         }
         this.singles.sort_by_key(|index| (backups[*index].volumes.is_empty(), &backups[*index].containers));
-        this.notes.extend(missing.iter().map(|name| {
+        this.failed.extend(missing.iter().map(|name| {
             format!("{name} is not restored: the project has no backup of it, and `godwit apply` creates it anew")
         }));
         this.notes.extend(absent.iter().map(|name| {
@@ -243,9 +243,9 @@ mod tests {
     #[test]
     fn each_present_service_gets_its_newest_backup_and_the_others_are_named() {
         let backups = "old till db//a app db,dump//a till-s1/till/b till-s2/till/c till-s1/till/b app";
-        let (Selection { singles, fleets, notes, .. }, checked) = select(backups, "app db dump till new");
+        let (Selection { singles, fleets, failed, notes, .. }, checked) = select(backups, "app db dump till new");
         assert_eq!((singles, fleets, checked), (vec![4, 8], [("till".to_owned(), vec![7, 6])].into(), Ok(())));
-        assert_eq!(Vec::from_iter(notes.iter().map(|note| &note[..3])), ["new", "old"]);
+        assert_eq!([&failed, &notes].map(|lines| Vec::from_iter(lines.iter().map(|line| &line[..3]))), [["new"], ["old"]]);
     }
 
     #[test]

@@ -26,6 +26,7 @@ use serde::{Deserialize, Serialize};
 use tracing::{debug, warn};
 
 use super::download::PIN;
+use super::restic::Restic;
 use super::{Backups, blocking};
 use crate::context::SiteContext;
 use crate::keeper::{Backoffs, Next, Outcome, Retry, changes};
@@ -172,7 +173,7 @@ impl Backups {
             Box::pin(self.tell(sender, removals, None)).await?;
         }
         match probe {
-            Some(name) => self.probe(&self.store(Some(&name))?).await,
+            Some(name) => Restic::new(self, &self.store(Some(&name))?)?.probe().await,
             None => Ok(()),
         }
     }

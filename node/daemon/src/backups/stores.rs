@@ -4,7 +4,6 @@ use std::path::Path;
 
 use futures::future::join_all;
 use godwit_api::error::{ApiProblem, Kind};
-use godwit_api::operation::BackupBook;
 use godwit_api::view::{BackupStore, BackupStoreView, Deploy};
 use godwit_options::BackupSchedule;
 use godwit_options::clock::now;
@@ -12,6 +11,7 @@ use godwit_protocol::version::CONSTRAINT_RULES;
 
 use super::Backups;
 use super::location::Location;
+use super::own_disk::{is_on_own_disk, not_mounted};
 use super::restic::{Cause, Restic};
 
 /// The most sites that try a new store before the command answers. The others hear of it in the ring.
@@ -54,71 +54,84 @@ impl Backups {
         Ok(())
     }
 
-    pub(super) async fn probe(&self, store: &BackupStore) -> Result<(), ApiProblem> {
-        Ok(Restic::new(self, store)?.read(&["cat", "config"]).await.map(drop)?)
-    }
-
+    /// Adds a store, or replaces its secrets. If a reachable site cannot open it, the store stays added, and the answer is an error.
     pub async fn add_store(&self, mut store: BackupStore) -> Result<BackupStoreView, ApiProblem> {
-        let (name, location) = (store.name.clone(), store.location.clone());
+        // The book keeps this apart from the store, because a site of 0.4.0 refuses a store with an unknown field.
+        let same_disk = std::mem::take(&mut store.same_disk);
+        let (name, location, mut is_local) = (store.name.clone(), store.location.clone(), false);
         if let Location::Directory(directory) = Location::of(&store)? {
+            is_local = is_on_own_disk(&self.context, directory).await?;
+            if is_local && !same_disk {
+                return Err(ApiProblem { kind: Kind::Conflict, ..not_mounted(&name) });
+            }
             check_directory(directory)?;
+        } else if same_disk {
+            return Err(ApiProblem::new(Kind::Invalid, "`--same-disk` is only for a directory").remedy("leave it out"));
         }
-        if let Ok(present) = self.store(Some(&name)) {
+        let present = self.store(Some(&name)).ok();
+        if let Some(present) = &present {
             if present.location != location {
                 return Err(ApiProblem::new(Kind::Conflict, format!("the store `{name}` has another location"))
                     .remedy(format!("choose another name, or run `godwit backup store rm {name}` first")));
             }
-            store.known_hosts = store.known_hosts.or(present.known_hosts);
+            store.known_hosts = store.known_hosts.or(present.known_hosts.clone());
+        }
+        let mut restic = Restic::new(self, &store)?;
+        restic.needs_mount = !is_local;
+        if present.is_some() {
             // A site that does not see the repository would otherwise make a second one under the same name.
-            self.probe(&store).await.map_err(|problem| {
+            restic.probe().await.map_err(|problem| {
                 let first = problem.remedy.clone().unwrap_or_else(|| "correct that".to_owned());
                 problem.remedy(format!("{first}; for a new repository, run `godwit backup store rm {name}` first"))
             })?;
         }
-        let mut notes = self.open_or_create(&mut store).await?;
-        self.change(|book| book.set_store(&name, Some(store), now())).await?;
-        notes.extend(self.announce(&name).await);
-        Ok(BackupStoreView { name, location: Some(location), notes })
-    }
-
-    /// Opens the repository, which is created if it is absent, and pins an SFTP host's key. Returns remarks.
-    async fn open_or_create(&self, store: &mut BackupStore) -> Result<Vec<String>, ApiProblem> {
-        let (restic, mut notes) = (Restic::new(self, store)?, Vec::new());
-        match restic.run(&["init"]).await {
-            Ok(_) => notes.push("the repository is new; keep its password outside the mesh too".to_owned()),
-            Err(failure) if failure.cause == Cause::Exists => self.probe(store).await?,
-            // A read-only store still serves restores.
-            Err(failure) if failure.cause != Cause::Unreachable && self.probe(store).await.is_ok() => {}
-            Err(failure) => return Err(failure.into()),
-        }
-        if let Some(keys) = restic.known_hosts().filter(|_| store.known_hosts.is_none()) {
+        let mut notes = Vec::from_iter(restic.open_or_create().await?);
+        let keys = restic.known_hosts().filter(|_| store.known_hosts.is_none());
+        drop(restic);
+        if let Some(keys) = keys {
             notes.push(format!("from now on the host must have the key {}", keys.lines().next().unwrap_or_default()));
             store.known_hosts = Some(keys);
         }
-        Ok(notes)
+        self.change(|book| {
+            book.set_store(&name, Some(store), now());
+            book.set_same_disk(&name, same_disk);
+        })
+        .await?;
+        let (remarks, failures) = self.announce(&name).await;
+        notes.extend(remarks);
+        // Nobody expects other sites to open a store on this machine's own disk.
+        if is_local || failures.is_empty() {
+            notes.extend(failures);
+            return Ok(BackupStoreView { name, location: Some(location), notes });
+        }
+        let error = format!("the store `{name}` is added, but not all sites can open it: {}", failures.join(". "));
+        notes.insert(0, "backups at those sites fail until that is corrected; repeat the command to check".to_owned());
+        Err(ApiProblem::new(Kind::Conflict, error).remedy(notes.join("; ")))
     }
 
-    /// Has other sites open a store, and returns remarks on those that cannot.
-    async fn announce(&self, name: &str) -> Vec<String> {
-        let (mut news, peers) = (BackupBook::default(), self.peers());
-        news.stores.extend(self.book.lock().stores.get(name).map(|entry| (name.to_owned(), entry.clone())));
+    /// Has other sites open a store. Returns remarks on those that do not get it now, and the errors of those that cannot open it.
+    async fn announce(&self, name: &str) -> (Vec<String>, Vec<String>) {
+        let (news, peers) = (self.book.lock().news_of_store(name), self.peers());
         let state = self.context.ledger.borrow().clone();
+        let (mut remarks, mut failures) = (Vec::new(), Vec::new());
         if peers.is_empty() && state.member_count() > 1 {
             let why = if state.rules() < CONSTRAINT_RULES {
                 "until `godwit upgrade`"
             } else {
                 "because no other commands for its operator"
             };
-            return vec![format!("only this site has the store, {why}")];
+            remarks.push(format!("only this site has the store, {why}"));
         }
         let probes: Vec<_> =
             peers.iter().take(PROBED_MAX).map(|site| self.tell(*site, news.clone(), Some(name.to_owned()))).collect();
-        let problems = join_all(probes).await.into_iter().filter_map(Result::err);
-        let note = |ApiProblem { kind, error, remedy }| match remedy.filter(|_| kind != Kind::Unavailable) {
-            Some(remedy) => format!("{error}; {remedy}"),
-            None => format!("{error}; it gets the store when it is back"),
-        };
-        problems.map(note).collect()
+        for ApiProblem { kind, error, remedy } in join_all(probes).await.into_iter().filter_map(Result::err) {
+            if kind == Kind::Unavailable {
+                remarks.push(format!("{error}; it gets the store when it is back"));
+            } else {
+                failures.push(Vec::from_iter([error].into_iter().chain(remedy)).join("; "));
+            }
+        }
+        (remarks, failures)
     }
 
     pub async fn remove_store(&self, name: &str) -> Result<(), ApiProblem> {
@@ -143,6 +156,23 @@ impl Backups {
             ));
         }
         self.change(|book| book.set_store(name, None, now())).await
+    }
+}
+
+impl Restic<'_> {
+    pub(super) async fn probe(&self) -> Result<(), ApiProblem> {
+        Ok(self.read(&["cat", "config"]).await.map(drop)?)
+    }
+
+    /// Opens the repository, or creates it and returns a remark on that.
+    async fn open_or_create(&self) -> Result<Option<String>, ApiProblem> {
+        match self.run(&["init"]).await {
+            Ok(_) => Ok(Some("the repository is new; keep its password outside the mesh too".to_owned())),
+            Err(failure) if failure.cause == Cause::Exists => self.probe().await.map(|()| None),
+            // A read-only store still serves restores.
+            Err(failure) if failure.cause != Cause::Unreachable && self.probe().await.is_ok() => Ok(None),
+            Err(failure) => Err(failure.into()),
+        }
     }
 }
 

@@ -95,7 +95,7 @@ impl Commands {
         blocking(move || note().map_err(unsaved)).await?;
         let judged = async {
             let mut report = restore.await?;
-            report.notes.clear();
+            (report.notes, report.failed) = Default::default();
             let lacks_memory = report.backup.memory && !report.resumed;
             report
                 .notes

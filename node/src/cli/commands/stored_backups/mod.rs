@@ -100,6 +100,9 @@ pub struct AddArgs {
     /// For SFTP: the host's public key, as `ssh-keyscan` prints it [default: the one that it shows now]
     #[arg(long, value_name = "FILE")]
     known_hosts_file: Option<String>,
+    /// Accept a directory on the machine's own disk, whose backups are lost with that disk
+    #[arg(long)]
+    same_disk: bool,
 }
 
 /// `godwit backup`.
@@ -171,6 +174,7 @@ async fn add_store(api: &ApiClient, args: AddArgs, out: Out) -> Result<(), CliEr
         known_hosts: read(&args.known_hosts_file)?,
         name: args.name,
         location: args.location,
+        same_disk: args.same_disk,
     });
     let bar = out.progress("open the store from each site");
     let added = api.post::<_, BackupStoreView>(&["v1", "backup-stores"], &store).await;

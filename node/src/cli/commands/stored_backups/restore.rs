@@ -122,12 +122,17 @@ pub(super) async fn run(api: &ApiClient, args: RestoreArgs, out: Out) -> Result<
         return restore_project(api, request, None, out).await;
     }
     out.show(&restored, lines)?;
-    remark(&restored.notes, out);
+    remark(&Vec::from_iter(remarks(&restored).cloned()), out);
     if may_be_project && restored.backup.project.iter().chain(&restored.backup.fleet).any(|its| *its == request.backup)
     {
         out.remark(&format!("note: `--all` restores the whole project or fleet {}", request.backup));
     }
-    Ok(())
+    check_complete(&restored.failed, &format!("the restore of {}", subject(&restored.backup, ", ")))
+}
+
+/// The notes of a restore, without those that its error repeats.
+fn remarks(restored: &RestoredBackup) -> impl Iterator<Item = &String> {
+    restored.notes.iter().filter(|note| !restored.failed.contains(note))
 }
 
 async fn restore_project(
@@ -145,7 +150,7 @@ async fn restore_project(
         restored.iter().map(lines).chain(fleets.iter().map(|name| format!("created the fleet {name}\n"))).collect()
     })?;
     for one in &report.restored {
-        remark(&Vec::from_iter(one.notes.iter().map(|note| format!("{}: {note}", subject(&one.backup, ", ")))), out);
+        remark(&Vec::from_iter(remarks(one).map(|note| format!("{}: {note}", subject(&one.backup, ", ")))), out);
     }
     remark(&report.notes, out);
     if report.restored.is_empty() && report.fleets.is_empty() {
