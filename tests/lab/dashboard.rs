@@ -74,8 +74,9 @@ fn the_dashboard_works_in_a_browser() -> Result<()> {
     let desktop = site.site().lab().site(settings.len() + 1);
     site.put("/tmp/delays.csv", b"workload,cpu_percent,delay_s\nhd,10,1.2\nhd,25,0.46\nhd,50,0.3\nhd,100,0.2\n")?;
     site.say(&["profile", "measure", "detect:3", "--from", "/tmp/delays.csv", "--save", "detect"])?;
-    site.site()
-        .shell("echo secret >/tmp/password; godwit backup store add disk /srv/disk --same-disk --password-file /tmp/password")?;
+    site.site().shell(
+        "echo secret >/tmp/password; godwit backup store add disk /srv/disk --same-disk --password-file /tmp/password",
+    )?;
     let invitation: Value = site.ask(&["user", "invite", "--role", "admin"])?;
 
     let playwright = |selection: &str, results: &str| {

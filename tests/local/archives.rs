@@ -51,10 +51,13 @@ fn the_history_outlasts_a_lost_seat_a_rebuild_and_the_ledgers_limit() -> Result<
 
     let (store, password) = (dir.join("store").display().to_string(), first.path("password"));
     first.put(&password, b"correct-horse-battery")?;
-    first.say(&["backup", "store", "add", "disk", &store, "--same-disk", "--password-file", &password])?;
     first.stop()?;
     first.run_with(vec!["--set".to_owned(), "ledger_limit_mb=1".to_owned()]);
     first.start()?;
+    mesh.until("the archive is beyond its limit", LONG, |_| first.complains("add a store with"))?;
+    commit_blocks(first, &Change::admit(&dir, "late")?, 3)?;
+    ensure!(base(first)? == 1, "an archive without a store has deleted blocks");
+    first.say(&["backup", "store", "add", "disk", &store, "--same-disk", "--password-file", &password])?;
     mesh.until("old blocks have left the disk", LONG, |_| {
         ensure!(base(first)? > 1, "it has all");
         Ok(())

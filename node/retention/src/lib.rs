@@ -2,7 +2,8 @@
 //!
 //! An archive is a site with the duty to keep every block, on its disk or in a backup store. The duty does not end with a seat.
 //!
-//! Invariant: an archive deletes a block only after it has read it back from a store, or after its book names the block as given up.
+//! Invariant: an archive deletes a block only after it has read it back from a store, or has set it aside.
+//! Invariant: the limit and a short disk cost another site only the blocks that an archive has, unless nobody wants the history.
 //!
 //! This crate is internal, and may change in any release.
 #![allow(missing_docs)] // Many items are public only for the daemon.
@@ -105,8 +106,6 @@ struct Known {
     stored_below: u64,
     /// The blocks below this height should leave the disk.
     wanted_below: u64,
-    /// The ledger's size when its disk became short.
-    short_from: Option<u64>,
 }
 
 impl Known {
@@ -289,19 +288,15 @@ impl Retention {
     /// need the event loop.
     pub fn prune(&self) -> Result<(), Error> {
         let _only = self.pruning.lock();
-        self.prune_in(|| self.room())
+        self.prune_in(self.room()?)
     }
 
-    fn prune_in(&self, measure: impl Fn() -> io::Result<Room>) -> Result<(), Error> {
-        let (room, base, tip) = (measure()?, self.pruner.base().0, self.pruner.tip()?.0);
-        let needed = self.pruner.first_needed()?.0;
-        let below = |room: Room, bytes| (base + room.blocks_in(bytes, (tip + 1).saturating_sub(base))).min(needed);
-        let (over, short) = (below(room, room.excess()), below(room, room.shortage()));
-        let (has_duty, mut end, has_store, short_from) = {
+    fn prune_in(&self, room: Room) -> Result<(), Error> {
+        let (base, tip, needed) = (self.pruner.base().0, self.pruner.tip()?.0, self.pruner.first_needed()?.0);
+        let going = room.blocks_in(room.excess().max(room.shortage()), (tip + 1).saturating_sub(base));
+        let (has_duty, end) = {
             let mut known = self.known.lock();
-            known.short_from =
-                room.is_short().then(|| known.short_from.map_or(room.size, |before| before.min(room.size)));
-            known.wanted_below = over.max(short);
+            known.wanted_below = (base + going).min(needed);
             if self.pruner.base().0 <= known.first_unstored()
                 && (known.book.given_up.is_some() || known.book.removed_store.is_some())
             {
@@ -312,26 +307,12 @@ impl Retention {
                 known.wanted_below.min(known.stored_below)
             } else {
                 let is_unwanted = !self.expects_archive && known.book.others.is_empty();
-                let short = if is_unwanted { short } else { short.min(known.archived.saturating_add(1)) };
-                over.max(short).max(self.beyond_retained(&known, base, tip, needed))
+                let spare_below = if is_unwanted { u64::MAX } else { known.archived.saturating_add(1) };
+                known.wanted_below.min(spare_below).max(self.beyond_retained(&known, base, tip, needed))
             };
-            (known.has_duty, end, !known.lacks_store, known.short_from)
+            (known.has_duty, end)
         };
-        if needed <= base || room.free < WORKING_ROOM {
-            return Ok(());
-        }
-        if end <= base && room.sacrifice(has_store, short_from).is_some() {
-            // RocksDB's write-ahead log must not cost history.
-            self.pruner.flush()?;
-            let room = measure()?;
-            if let Some((bytes, why)) = room.sacrifice(has_store, short_from) {
-                end = below(room, bytes);
-                if has_duty {
-                    self.give_up(end - 1, why.to_owned())?;
-                }
-            }
-        }
-        if end > base {
+        if end > base && room.free >= WORKING_ROOM {
             self.pruner.flush()?;
             self.delete(base, end, has_duty)?;
             self.pruner.compact(room.free / 2)?;
@@ -355,11 +336,11 @@ impl Retention {
     }
 
     /// The height below which `retain` keeps nothing. A site with a limit in bytes also keeps what no archive has yet, and so does
-    /// one with "auto" that has the first block: after an upgrade its copy may be the only one.
+    /// one with "auto", whose copy may be the only one.
     fn beyond_retained(&self, known: &Known, base: u64, tip: u64, needed: u64) -> u64 {
         let retain = self.retain.unwrap_or(u64::MAX);
         let mut end = (tip.saturating_sub(retain) + 1).min(needed);
-        let may_be_last = self.is_auto && self.expects_archive && base == 1;
+        let may_be_last = self.is_auto && self.expects_archive;
         if may_be_last || self.limit != LedgerLimit::None && !known.book.others.is_empty() {
             end = end.min(known.archived.saturating_add(1));
         }

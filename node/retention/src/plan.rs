@@ -5,12 +5,6 @@
 /// The free space below which a disk is short. Standby copies are refused there too.
 const SPARE: u64 = 256 << 20;
 
-/// The free space below which a disk is full.
-const FULL: u64 = SPARE / 4;
-
-/// The growth on a short disk from which the ledger counts as a cause. A container that fills the disk must not cost the history.
-const OWN_GROWTH: u64 = 32 << 20;
-
 /// The ledger's store and its disk, in bytes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Room {
@@ -24,7 +18,7 @@ impl Room {
         self.free < SPARE
     }
 
-    /// The bytes that go for the limit's sake. It is more than necessary, so that pruning is rare.
+    /// The bytes that go for the limit's sake, if no history is lost by that. It is more than necessary, so that pruning is rare.
     pub fn excess(self) -> u64 {
         self.limit.filter(|limit| self.size > limit / 8 * 7).map_or(0, |limit| self.size - limit / 4 * 3)
     }
@@ -32,17 +26,6 @@ impl Room {
     /// The bytes that go for a short disk's sake, if no history is lost by that. Without a limit only `retain` deletes blocks.
     pub const fn shortage(self) -> u64 {
         if self.is_short() && self.limit.is_some() { 2 * SPARE - self.free } else { 0 }
-    }
-
-    /// The bytes that a site gives up although no other copy is known, and the reason. `short_from` was its size when the disk became short.
-    pub fn sacrifice(self, has_store: bool, short_from: Option<u64>) -> Option<(u64, &'static str)> {
-        let limit = self.limit?;
-        if self.free < FULL && short_from.is_some_and(|before| self.size >= before + OWN_GROWTH) {
-            return Some(((self.size / 8).max(FULL), "its disk was full"));
-        }
-        (self.size > limit && !has_store).then(|| {
-            (self.size - limit / 8 * 7, "its ledger had reached `ledger_limit_mb`, and it had no backup store")
-        })
     }
 
     /// Whether the ledger has used up half of its room.
@@ -72,17 +55,7 @@ mod tests {
     }
 
     #[test]
-    fn an_archive_warns_at_half_of_its_room_and_gives_blocks_up_only_at_the_end_without_a_store() {
+    fn an_archive_warns_at_half_of_its_room() {
         assert_eq!([room(400, 9000), room(401, 9000), room(300, 299)].map(Room::is_filling), [false, true, true]);
-        let given_up = |room: Room, has_store| room.sacrifice(has_store, None).map(|(bytes, _)| bytes >> 20);
-        assert_eq!([room(800, 9000), room(801, 9000)].map(|room| given_up(room, false)), [None, Some(101)]);
-        assert_eq!(given_up(room(2000, 9000), true), None, "the store may come back");
-    }
-
-    #[test]
-    fn a_full_disk_costs_history_only_if_the_ledger_has_a_limit_and_has_itself_grown() {
-        let gives_up = |room: Room| room.sacrifice(true, Some(300 << 20)).is_some();
-        assert_eq!([room(301, 1), room(332, 100), room(332, 1)].map(gives_up), [false, false, true]);
-        assert!(!gives_up(Room { limit: None, ..room(332, 1) }));
     }
 }

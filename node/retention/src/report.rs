@@ -7,6 +7,7 @@ use godwit_ledger::store::MIN_RETAINED;
 use godwit_protocol::SiteId;
 
 use crate::Retention;
+use crate::plan::Room;
 
 /// With fewer archives, the loss of one disk ends audits from the genesis.
 const ENOUGH_ARCHIVES: usize = 2;
@@ -48,11 +49,20 @@ impl Retention {
         (None, Some(note))
     }
 
-    /// The notes of an archive: on the blocks that it lacks, and on its room. Reads the disk.
+    /// The notes on the blocks that an archive lacks, and on the ledger's room. Reads the disk.
     pub fn notes(&self) -> Vec<Problem> {
         let (room, base) = (self.room().ok(), self.pruner.base().0);
         let (known, mut notes) = (self.known.lock(), Vec::new());
         if !known.has_duty {
+            let is_over = |room: &Room| room.limit.is_some_and(|limit| room.size > limit);
+            if let Some(room) = room.filter(|room| is_over(room) && self.expects_archive && known.up.is_empty()) {
+                let what =
+                    format!("the ledger uses {} MB, more than its limit: no archive takes its blocks", room.size >> 20);
+                notes.push(problem(
+                    what,
+                    "bring an archive up. If the history is not needed, set `expect_archive = false`",
+                ));
+            }
             return notes;
         }
         let (first, last) = (known.first_unstored(), base - 1);
@@ -77,7 +87,7 @@ impl Retention {
             let mut what =
                 format!("the ledger uses {} MB of its disk, and {} MB are free", room.size >> 20, room.free >> 20);
             if let Some(limit) = room.limit {
-                what += &format!("; at {} MB, or on a full disk, this archive gives up its oldest blocks", limit >> 20);
+                what += &format!("; without a backup store this archive grows beyond its limit of {} MB", limit >> 20);
             }
             let remedy = "give the ledger more room, or add a store with `godwit backup store add`: old blocks go there \
                           at `ledger_limit_mb` (docs/catching-up.md)";

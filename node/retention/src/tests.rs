@@ -17,6 +17,9 @@ use super::*;
 /// More than 1 MiB of blocks, of which all but the last 100 may go.
 const LONG: u64 = 3 * OFFERED_EVERY + 100;
 
+/// The settings of an archive without a limit.
+const ARCHIVE: &str = "retain = 'all'\nledger_limit_mb = 0";
+
 struct Site {
     mesh: Mesh,
     store: Disk,
@@ -82,7 +85,7 @@ fn an_archive_is_known_until_it_says_otherwise_or_leaves() {
 }
 
 #[test]
-fn a_member_keeps_what_no_archive_has_yet_but_not_beyond_its_limit_and_frees_the_disk() {
+fn a_member_keeps_what_no_archive_has_yet_also_beyond_its_limit_and_then_frees_the_disk() {
     let member = Site::with_blocks(LONG);
     let retention = member.start("retain = 64\nledger_limit_mb = 1000");
     retention.hear([(site(1), Heard::Archive(Some(Height(20))))].into_iter(), true);
@@ -91,6 +94,9 @@ fn a_member_keeps_what_no_archive_has_yet_but_not_beyond_its_limit_and_frees_the
     assert!(!member.start("retain = 'auto'").take_seat(false), "a successor that has pruned");
 
     let (before, retention) = (retention.size(), member.start("retain = 'auto'\nledger_limit_mb = 1"));
+    retention.prune().unwrap();
+    assert!(member.store.base() == Height(21) && notes(&retention).contains("no archive takes its blocks"));
+    hear_archive(&retention, Some(LONG));
     retention.prune().unwrap();
     assert!(before > 1 << 20 && retention.size() <= 1 << 20, "{before} became {}", retention.size());
     let Site { mesh, store, data } = member;
@@ -101,7 +107,7 @@ fn a_member_keeps_what_no_archive_has_yet_but_not_beyond_its_limit_and_frees_the
 #[test]
 fn an_archive_deletes_only_what_its_store_has_and_the_two_verify_from_the_genesis() {
     let archive = Site::with_blocks(LONG);
-    let retention = archive.start("ledger_limit_mb = 1");
+    let retention = archive.start("retain = 'all'\nledger_limit_mb = 1");
     assert_eq!(retention.choose_store(&["disk", "ledger"]).unwrap(), Some("ledger"));
     retention.prune().unwrap();
     assert!(retention.wants_store() && archive.store.base() == Height(1));
@@ -119,7 +125,7 @@ fn an_archive_deletes_only_what_its_store_has_and_the_two_verify_from_the_genesi
     assert_eq!(retention.needed_store(), None);
     assert_eq!(prunes_with((1, 500)), (true, Height(501)));
     assert!(prunes_with(range).0 && retention.needed_store().as_deref() == Some("ledger"));
-    assert!(retention.size() <= 1 << 20 && archive.start("").is_whole());
+    assert!(retention.size() <= 1 << 20 && archive.start(ARCHIVE).is_whole());
     assert_eq!(notes(&retention), "");
 
     let mut blocks = Vec::new();
@@ -132,7 +138,7 @@ fn an_archive_deletes_only_what_its_store_has_and_the_two_verify_from_the_genesi
 
     assert_eq!(retention.choose_store(&[]).unwrap(), None);
     assert!(!retention.is_whole() && notes(&retention).contains("lacks the blocks 1 to"));
-    let retention = archive.start("");
+    let retention = archive.start(ARCHIVE);
     assert_eq!(retention.choose_store(&["disk"]).unwrap(), Some("disk"));
     assert!(retention.notes()[0].remedy.as_ref().unwrap().contains("add the backup store `ledger` again"));
     assert_eq!(retention.choose_store(&["disk", "ledger"]).unwrap(), Some("ledger"));
@@ -141,30 +147,35 @@ fn an_archive_deletes_only_what_its_store_has_and_the_two_verify_from_the_genesi
 }
 
 #[test]
-fn an_archive_without_a_store_warns_and_then_names_what_it_gives_up() {
+fn an_archive_without_a_store_warns_and_keeps_all_blocks_beyond_its_limit_and_on_a_full_disk() {
     let archive = Site::with_blocks(LONG);
-    let prunes = |limit_mb: u64| {
-        let retention = archive.start(&format!("ledger_limit_mb = {limit_mb}"));
-        retention.lack_store();
-        retention.prune().unwrap();
-        retention
-    };
-    let early = prunes((prunes(0).size() >> 20) + 1);
-    assert!(early.is_whole() && notes(&early).contains("this archive gives up its oldest blocks"));
-    assert!(!prunes(1).is_whole());
-    let named = format!("has given up the blocks 1 to {}: its ledger had reached", archive.store.base().0 - 1);
-    let retention = prunes(0);
-    assert!(notes(&retention).contains(&named));
+    let retention = archive.start("retain = 'all'\nledger_limit_mb = 1");
+    retention.lack_store();
+    retention.prune().unwrap();
+    for size_mb in [10, 500] {
+        retention.prune_in(Room { size: size_mb << 20, free: 40 << 20, limit: Some(1 << 20) }).unwrap();
+    }
+    assert!(archive.store.base() == Height(1) && notes(&retention).contains("grows beyond its limit"));
+}
+
+#[test]
+fn an_archive_names_the_blocks_that_it_has_given_up() {
+    let archive = Site::with_blocks(OFFERED_EVERY + 100);
+    let retention = archive.start(ARCHIVE);
+    retention.give_up(20, "no site had them".to_owned()).unwrap();
+    retention.pruner.delete_below(Height(21)).unwrap();
+    let named = "has given up the blocks 1 to 20: no site had them";
+    assert!(notes(&retention).contains(named));
     // An upload to a store that is added later deletes further blocks.
-    retention.pruner.delete_below(archive.store.base().next()).unwrap();
-    assert!(notes(&retention).contains(&named) && notes(&retention).contains("went to a backup store"));
+    retention.pruner.delete_below(Height(22)).unwrap();
+    assert!(notes(&retention).contains(named) && notes(&retention).contains("went to a backup store"));
 }
 
 #[test]
 fn a_store_on_the_ledgers_own_disk_does_not_end_the_warning() {
     let archive = Site::with_blocks(LONG);
-    let limit_mb = (archive.start("").size() >> 20) + 1;
-    let retention = archive.start(&format!("ledger_limit_mb = {limit_mb}"));
+    let limit_mb = (archive.start(ARCHIVE).size() >> 20) + 1;
+    let retention = archive.start(&format!("retain = 'all'\nledger_limit_mb = {limit_mb}"));
     retention.choose_store(&["card"]).unwrap();
     assert_eq!(notes(&retention), "");
     retention.note_store_on_own_disk(true);
@@ -176,11 +187,11 @@ fn hear_archive(retention: &Retention, height: Option<u64>) {
 }
 
 #[test]
-fn a_site_with_auto_keeps_the_first_block_until_an_archive_has_it() {
+fn a_site_with_auto_keeps_each_block_until_an_archive_has_it() {
     let member = Site::with_blocks(1);
     let end = |retention: &Retention, base| retention.beyond_retained(&retention.known.lock(), base, 300_000, 299_000);
     let upgraded = member.start("retain = 'auto'");
-    assert_eq!([end(&upgraded, 1), end(&upgraded, 2)], [1, 200_001]);
+    assert_eq!([end(&upgraded, 1), end(&upgraded, 2)], [1, 2]);
     for released in ["retain = 100000", "retain = 'auto'\nexpect_archive = false"] {
         assert_eq!(end(&member.start(released), 1), 200_001);
     }
@@ -193,23 +204,22 @@ fn a_site_with_auto_keeps_the_first_block_until_an_archive_has_it() {
 }
 
 #[test]
-fn a_short_disk_costs_a_member_only_what_an_archive_has_unless_its_ledger_fills_it() {
+fn a_short_disk_costs_a_member_only_what_an_archive_has() {
     let member = Site::with_blocks(OFFERED_EVERY + 100);
     let prunes = |retention: &Retention, size_mb: u64| {
-        let room = |room| Room { size: size_mb << 20, free: 40 << 20, ..room };
-        retention.prune_in(|| retention.room().map(room)).unwrap();
+        retention.prune_in(Room { size: size_mb << 20, free: 40 << 20, ..retention.room().unwrap() }).unwrap();
         member.store.base().0
     };
-    let released = member.start("retain = 100000");
+    let released = member.start("retain = 100000\nledger_limit_mb = 0");
     hear_archive(&released, Some(OFFERED_EVERY));
     assert_eq!([prunes(&released, 10), prunes(&released, 50)], [1, 1]);
     let limited = member.start("retain = 100000\nledger_limit_mb = 1000");
     assert_eq!(prunes(&limited, 10), 1, "the archive is off");
     hear_archive(&limited, Some(20));
-    assert_eq!([prunes(&limited, 10), prunes(&limited, 50)], [21, OFFERED_EVERY + 1]);
+    assert_eq!([prunes(&limited, 10), prunes(&limited, 50)], [21, 21]);
 
     let archive = Site::with_blocks(OFFERED_EVERY + 100);
-    for (settings, moves_blocks) in [("", false), ("ledger_limit_mb = 1000", true)] {
+    for (settings, moves_blocks) in [(ARCHIVE, false), ("retain = 'all'\nledger_limit_mb = 1000", true)] {
         let retention = archive.start(settings);
         prunes(&retention, 10);
         assert_eq!(retention.wants_store(), moves_blocks);
@@ -225,8 +235,8 @@ fn an_archive_waits_long_unless_each_other_one_has_said_that_it_lacks_the_blocks
     assert_eq!(retention.patience(Height(1), false), Some(WAIT_FOR_ABSENT));
     retention.hear_base(site(1), Height(500));
     assert_eq!([498, 499].map(|own| retention.patience(Height(own), false)), [Some(WAIT), Some(WAIT_FOR_ABSENT)]);
-    assert_eq!(archive.start("").patience(Height(1), false), None);
-    assert_eq!(archive.start("").patience(Height(1), true), Some(WAIT_FOR_ABSENT), "its containers are down");
+    assert_eq!(archive.start(ARCHIVE).patience(Height(1), false), None);
+    assert_eq!(archive.start(ARCHIVE).patience(Height(1), true), Some(WAIT_FOR_ABSENT), "its containers are down");
 }
 
 #[test]
@@ -243,7 +253,7 @@ fn the_duty_begins_during_a_pruning_and_ends_it() {
 #[test]
 fn an_archive_is_the_last_unless_another_has_served_about_its_height_within_a_day() {
     let own = Site::with_blocks(LAG_MAX + 100);
-    let (retention, is_last) = (own.start(""), || archive::is_last(own.data.path(), true));
+    let (retention, is_last) = (own.start(ARCHIVE), || archive::is_last(own.data.path(), true));
     for (height, expected) in [(None, true), (Some(10), true), (Some(100), false)] {
         hear_archive(&retention, height);
         assert_eq!(is_last(), expected, "{height:?}");
@@ -259,9 +269,9 @@ fn an_archive_is_the_last_unless_another_has_served_about_its_height_within_a_da
 fn an_archive_that_must_take_a_snapshot_first_sets_its_blocks_aside() {
     let archive = Site::with_blocks(10);
     fs::write(archive.data.path().join(ASIDE), "no directory").unwrap();
-    archive.start("").skip_to(Height(5000), || panic!("the blocks go without a copy")).unwrap_err();
+    archive.start(ARCHIVE).skip_to(Height(5000), || panic!("the blocks go without a copy")).unwrap_err();
     fs::remove_file(archive.data.path().join(ASIDE)).unwrap();
-    archive.start("").skip_to(Height(5000), || ()).unwrap();
+    archive.start(ARCHIVE).skip_to(Height(5000), || ()).unwrap();
     let given_up = ArchiveBook::read(archive.data.path()).unwrap().unwrap().given_up.unwrap();
     let aside = fs::read_dir(archive.data.path().join(ASIDE)).unwrap().next().unwrap().unwrap().path();
     assert!((given_up.first, given_up.last) == (1, 5000) && given_up.why.contains(aside.to_str().unwrap()));
@@ -272,7 +282,7 @@ fn an_archive_that_must_take_a_snapshot_first_sets_its_blocks_aside() {
 #[test]
 fn an_archive_that_cannot_record_what_it_gives_up_leaves_no_copy() {
     let archive = Site::with_blocks(10);
-    let (retention, book) = (archive.start(""), archive.data.path().join(ARCHIVE_BOOK));
+    let (retention, book) = (archive.start(ARCHIVE), archive.data.path().join(ARCHIVE_BOOK));
     drop(fs::remove_file(&book));
     fs::create_dir(book).unwrap();
     retention.skip_to(Height(5000), || panic!("the blocks go without a record")).unwrap_err();

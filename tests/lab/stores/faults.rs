@@ -74,7 +74,10 @@ fn scenario(prepare: fn(&Node) -> Result<()>) -> Result<()> {
 
 fn wrong_password(owner: &Node) -> Result<()> {
     owner.site().put(b"another", "/root/another")?;
-    refused(godwit(owner, "backup store add disk /srv/disk --same-disk --password-file /root/another"), "wrong password")?;
+    refused(
+        godwit(owner, "backup store add disk /srv/disk --same-disk --password-file /root/another"),
+        "wrong password",
+    )?;
     restic(owner, "/srv/disk", "key passwd --new-password-file /root/another")?;
     for command in ["backup create db", "backup list", "backup restore db --replace"] {
         refused(godwit(owner, &format!("{command} --store disk")), "wrong password")?;

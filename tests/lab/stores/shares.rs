@@ -13,9 +13,10 @@ const ADD: &str = "backup store add share /mnt/backups --password-file /root/pas
 
 /// `owner` has the container `db` and the image `busybox`, and `other` is another site of its operator. Both have a store `nas`.
 pub(super) fn scenario(owner: &Node, other: &Node) -> Result<()> {
-    let (shell, create) = (|script: &str| owner.site().shell(script), |name: &str| {
-        godwit(owner, &format!("backup create {name} --store share"))
-    });
+    let (shell, create) = (
+        |script: &str| owner.site().shell(script),
+        |name: &str| godwit(owner, &format!("backup create {name} --store share")),
+    );
     owner.site().put(other.site().shell("cat /root/password")?.as_bytes(), "/root/password")?;
     refused(godwit(owner, ADD), "`--same-disk`")?;
     shell("test ! -e /mnt/backups")?;

@@ -29,7 +29,8 @@ fn a_backup_is_verified_in_a_copy_that_disturbs_nothing_and_is_removed_even_afte
     let program =
         format!("echo start | tee -a /data/starts /host/starts; timeout 2 wget {}/start; exec httpd -f", text(&peer));
     let check = "--health-cmd 'pidof httpd && grep good /data/f' --health-interval 1s";
-    let options = format!("-v data:/data -v /srv/host:/host -l godwit.backup.exclude=/host -p 8080:80 --restart always {check}");
+    let options =
+        format!("-v data:/data -v /srv/host:/host -l godwit.backup.exclude=/host -p 8080:80 --restart always {check}");
     says(node, &format!("mkdir /srv/host; godwit deploy --name db {options} busybox -- sh -c '{program}'"), "")?;
     inside(node, "db", "ln -s usr/bin /bin; echo good >/data/f")?;
     says(node, "godwit backup create db; godwit backup verify db", "verified")?;

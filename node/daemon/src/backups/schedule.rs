@@ -225,7 +225,8 @@ impl Backups {
                 Err(Stopped { setback: Setback::Memory, problem }) => {
                     let lack = ApiProblem::new(Kind::Failed, format!("its last backup has only the files: {problem}"))
                         .remedy("see `godwit check`, or run `godwit update` with `--backup-memory=false`");
-                    let (created, gap) = self.take(container, (&store, &mut writer), false, occasion, &|_, _| ()).await?;
+                    let (created, gap) =
+                        self.take(container, (&store, &mut writer), false, occasion, &|_, _| ()).await?;
                     (created, gap.or(Some(lack)))
                 }
                 taken => taken?,

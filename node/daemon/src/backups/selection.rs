@@ -245,7 +245,10 @@ mod tests {
         let backups = "old till db//a app db,dump//a till-s1/till/b till-s2/till/c till-s1/till/b app";
         let (Selection { singles, fleets, failed, notes, .. }, checked) = select(backups, "app db dump till new");
         assert_eq!((singles, fleets, checked), (vec![4, 8], [("till".to_owned(), vec![7, 6])].into(), Ok(())));
-        assert_eq!([&failed, &notes].map(|lines| Vec::from_iter(lines.iter().map(|line| &line[..3]))), [["new"], ["old"]]);
+        assert_eq!(
+            [&failed, &notes].map(|lines| Vec::from_iter(lines.iter().map(|line| &line[..3]))),
+            [["new"], ["old"]]
+        );
     }
 
     #[test]
