@@ -8,9 +8,9 @@ use std::sync::{Arc, OnceLock};
 
 use axum::body::{Body, HttpBody};
 use axum::extract::{FromRequestParts, MatchedPath, Request};
-use axum::http::header::{AUTHORIZATION, CACHE_CONTROL, COOKIE};
+use axum::http::header::{AUTHORIZATION, CACHE_CONTROL, COOKIE, SET_COOKIE};
 use axum::http::request::Parts;
-use axum::http::{HeaderValue, Method};
+use axum::http::{HeaderName, HeaderValue, Method};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use cookie::time::Duration;
@@ -31,11 +31,15 @@ use super::error::{ApiProblem, Kind};
 use super::permissions::Access;
 use super::shares::{Place, Shares};
 use super::users::provided::is_provided;
-use super::users::{DelegatedRights, SESSION_LIFETIME, Users};
+use super::users::{DelegatedRights, SESSION_JOINT, SESSION_LIFETIME, Users};
 use super::{acting, dashboard};
 
 /// A page of another origin cannot send this header, because the API answers no preflight request.
 const CSRF_HEADER: &str = "x-godwit-csrf";
+
+/// Carries the half of a session's secret that is not in its cookie. A browser sends a cookie to every port of a host, also to a
+/// container's, but keeps this half in the storage of the dashboard's origin.
+const SESSION_HEADER: &str = "x-godwit-session";
 
 /// The site's time in ms since 1970, with which a command compares the times in a response.
 pub const TIME_HEADER: &str = "x-godwit-time";
@@ -166,12 +170,13 @@ impl Visit {
         self.entrance.as_ref().is_some_and(|entrance| entrance.tls.is_some())
     }
 
-    /// The value of `set-cookie` that begins a session, or without a secret ends it.
-    pub fn cookie(&self, secret: Option<String>) -> String {
-        let lifetime = secret.as_ref().map_or(0, |_| SESSION_LIFETIME.0.cast_signed());
-        let cookie = Cookie::build((self.cookie_name(), secret.unwrap_or_default())).path("/").secure(self.is_tls());
-        let cookie = cookie.http_only(true).same_site(SameSite::Strict);
-        cookie.max_age(Duration::milliseconds(lifetime)).to_string()
+    /// The headers that give a browser the two halves of a session's secret, or without a secret take them away.
+    pub fn session_headers(&self, secret: Option<&str>) -> [(HeaderName, String); 2] {
+        let lifetime = secret.map_or(0, |_| SESSION_LIFETIME.0.cast_signed());
+        let (in_cookie, in_header) = secret.and_then(|secret| secret.split_once(SESSION_JOINT)).unwrap_or_default();
+        let cookie = Cookie::build((self.cookie_name(), in_cookie)).path("/").secure(self.is_tls());
+        let cookie = cookie.http_only(true).same_site(SameSite::Strict).max_age(Duration::milliseconds(lifetime));
+        [(SET_COOKIE, cookie.to_string()), (HeaderName::from_static(SESSION_HEADER), in_header.to_owned())]
     }
 }
 
@@ -315,9 +320,11 @@ fn identify(request: &Request, access: Option<Access>, visit: &mut Visit) -> Res
     }
     let bearer = headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok()?.strip_prefix("Bearer "));
     let cookies = headers.get_all(COOKIE).iter().filter_map(|value| value.to_str().ok()).flat_map(Cookie::split_parse);
-    let session = cookies.flatten().find(|cookie| cookie.name() == visit.cookie_name());
-    let is_forgeable = is_public || (bearer.is_none() && session.is_some());
-    if is_forgeable && !is_safe(request.method()) && !headers.contains_key(CSRF_HEADER) {
+    let cookie = cookies.flatten().find(|cookie| cookie.name() == visit.cookie_name());
+    let halves = cookie.zip(headers.get(SESSION_HEADER).and_then(|value| value.to_str().ok()));
+    let session = halves.map(|(cookie, in_header)| format!("{}{SESSION_JOINT}{in_header}", cookie.value()));
+    // All other routes need a secret in a header, which a page of another origin does not have.
+    if is_public && !is_safe(request.method()) && !headers.contains_key(CSRF_HEADER) {
         return Err(ApiProblem::new(Kind::Forbidden, format!("the request lacks the header `{CSRF_HEADER}`"))
             .remedy(format!("send `{CSRF_HEADER}: 1`; it keeps other web pages from acting for you")));
     }
@@ -328,7 +335,7 @@ fn identify(request: &Request, access: Option<Access>, visit: &mut Visit) -> Res
         visit.via = Some(Via::Token);
         return Ok(Presented::Caller(Some(Caller { name: "(token file)".to_owned(), ..Caller::local() })));
     }
-    Ok(Presented::Secret(bearer.or(session.as_ref().map(Cookie::value)).map(str::to_owned)))
+    Ok(Presented::Secret(bearer.map(str::to_owned).or(session)))
 }
 
 async fn authenticate(users: Option<&Users>, secret: Option<String>, visit: &mut Visit) -> Result<Caller, ApiProblem> {
@@ -342,7 +349,7 @@ async fn authenticate(users: Option<&Users>, secret: Option<String>, visit: &mut
             .remedy("sign in, run `godwit login URL`, or send the header `authorization: Bearer TOKEN`"));
     };
     (visit.credential, visit.is_session) =
-        (Some((key, credential.expires)), credential.is_session() && !credential.is_providers_token());
+        (Some((key, credential.expires)), credential.is_browsers());
     visit.via = Some(via_of(&caller.name, visit.is_session));
     visit.provided_secret = secret.filter(|_| credential.provided.is_some());
     Ok(caller)

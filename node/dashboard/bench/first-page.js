@@ -16,7 +16,8 @@ try {
     data: { name, password: process.env.GODWIT_BENCH_PASSWORD },
   });
   if (!answer.ok()) throw new Error(`cannot sign in: ${await answer.text()}`);
-  const storageState = await signIn.storageState();
+  const localStorage = [{ name: "x-godwit-session", value: answer.headers()["x-godwit-session"] }];
+  const storageState = { ...(await signIn.storageState()), origins: [{ origin: baseURL, localStorage }] };
   await signIn.close();
   for (let run = 0; run < Number(runs); run++) {
     const context = await browser.newContext({ baseURL, storageState, viewport: { width: 1440, height: 900 } });

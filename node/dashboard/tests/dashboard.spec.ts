@@ -37,6 +37,8 @@ test(
     await chooseAccount(page, "root", "Create account");
     await expect(page.getByText("No containers yet")).toBeVisible();
     await picture(page, "empty");
+    // This request has only the cookie, which a server at another port of the host would get too.
+    expect((await page.request.get("/v1/auth/me")).status()).toBe(401);
 
     await context.clearCookies();
     await page.goto("/");

@@ -42,6 +42,11 @@ export async function signIn(page: Page, name: string) {
   await expect(heading(page)).toHaveText("Mesh");
 }
 
+/** The header that a request of `page.request` needs beside the page's cookie. */
+export async function sessionHeaders(page: Page) {
+  return { "x-godwit-session": await page.evaluate(() => localStorage.getItem("x-godwit-session") ?? "") };
+}
+
 /** The table cells that are hidden or lie beyond the window, and the words in cells that are broken across lines. */
 function flawsOfTables(): string[] {
   const flaws: string[] = [];

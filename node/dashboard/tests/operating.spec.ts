@@ -1,7 +1,7 @@
 // The days after the first deployment, with the mesh and the users that dashboard.spec.ts leaves.
 
 import { expect, type Page } from "@playwright/test";
-import { button, confirm, heading, picture, pictures, signIn, test } from "./helpers";
+import { button, confirm, heading, picture, pictures, sessionHeaders, signIn, test } from "./helpers";
 
 /** At its start `web` prints the data in its volume. Once `/go` exists, `report` needs more memory than it may have. */
 const COMPOSE = `name: shop
@@ -188,7 +188,7 @@ test("a deployer sets a health check, watches an update, and acts on several con
 
 test("a deployer sees why a fleet's rollout has stopped, and scales and removes the fleet", async ({ page }) => {
   await signIn(page, "ana");
-  const headers = { "x-godwit-csrf": "1" };
+  const headers = await sessionHeaders(page);
   const command = ["sh", "-c", "trap exit TERM; sleep 1d & wait"];
   const deploy = { name: "till", image: "tools:1", command, cpu_m: 100, memory_bytes: 2 ** 25, max_delay_ms: 100 };
   const options = { replicas: 2 };
@@ -315,7 +315,7 @@ test("an admin changes roles", async ({ page }) => {
     await confirm(page, step);
     await expect(member).toContainText(role);
   }
-  const headers = { "x-godwit-csrf": "1" };
+  const headers = await sessionHeaders(page);
   await expect(await page.request.post("/v1/users/ana", { headers, data: { role: "viewer" } })).toBeOK();
 });
 

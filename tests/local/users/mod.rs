@@ -63,6 +63,13 @@ fn bearer(token: &Value) -> String {
     format!("authorization: Bearer {}", text(&token["secret"]))
 }
 
+/// The header lines with which a browser continues the session that a response begins.
+fn session_in(response: &str) -> Result<String> {
+    let cookie = response.lines().find_map(|line| line.strip_prefix("set-cookie: ")?.split(';').next());
+    let half = response.lines().find_map(|line| line.strip_prefix("x-godwit-session: ")).unwrap_or_default();
+    Ok(format!("cookie: {}\r\nx-godwit-session: {half}", cookie.with_context(|| response.to_owned())?))
+}
+
 impl Site {
     fn up(name: &str, settings: &Settings) -> Result<Self> {
         Self::of(Mesh::up(Node::here("n1", &artifacts::scratch(name)?)?, settings)?)

@@ -29,7 +29,7 @@ impl Site {
         Ok(bearer(&poll()?["token"]))
     }
 
-    /// Signs in as the dashboard does, and returns the header with the cookie. `browse` visits the provider's page, and returns
+    /// Signs in as the dashboard does, and returns the headers of the session. `browse` visits the provider's page, and returns
     /// the URL to which that leads back.
     pub(super) fn sign_on_by_code(&self, browse: impl FnOnce(&str) -> Result<String>) -> Result<String> {
         let begun = self.post(NOBODY, "/v1/auth/oidc/begin", &json!({ "redirect_uri": REDIRECT_URI }))?;
@@ -38,8 +38,10 @@ impl Site {
         let code = code.with_context(|| format!("no code in `{back}`"))?;
         let finish = json!({ "code": code, "redirect_uri": REDIRECT_URI, "nonce": begun["nonce"], "verifier": begun["verifier"] });
         let response = std::io::read_to_string(self.request(NOBODY, "POST /v1/auth/oidc/finish", &finish)?)?;
-        let cookie = response.lines().find_map(|line| line.strip_prefix("set-cookie: ")?.split(';').next());
-        Ok(format!("cookie: {}", cookie.with_context(|| response.clone())?))
+        let session = session_in(&response)?;
+        let cookie = session.lines().next().context("no cookie")?;
+        ensure!(self.status(cookie, "GET /v1/auth/me")? == 401, "the cookie alone is a credential");
+        Ok(session)
     }
 
     pub(super) fn comes_to(&self, who: &str, request: &str, expected: u16) -> Result<()> {

@@ -2,7 +2,6 @@
 
 use axum::Json;
 use axum::http::StatusCode;
-use axum::http::header::SET_COOKIE;
 use axum::response::{IntoResponse, Response};
 use godwit_protocol::Millis;
 use utoipa_axum::router::OpenApiRouter;
@@ -13,7 +12,7 @@ use crate::body::{Body, PathParam};
 use crate::caller::{Caller, UserRole};
 use crate::error::{ApiProblem, Kind};
 use crate::guard::Visit;
-use crate::users::Users;
+use crate::users::{Basis, Users};
 use crate::view::{
     AuthView, ChangePassword, CreateToken, IdentityView, InvitationSecret, Login, NewToken, Redeem, TokenLogin,
     TokenView, UserInvitationView, UserView,
@@ -43,7 +42,7 @@ async fn auth(users: Users) -> Answer<AuthView> {
     users.auth().map(Json)
 }
 
-/// Sign in. The response sets a session cookie for seven days.
+/// Sign in. A request of the session, which lasts seven days, needs both the cookie and the header `x-godwit-session` of this response.
 #[utoipa::path(post, path = "/v1/auth/login", request_body = Login,
     responses((status = OK, body = IdentityView), (status = "default", body = ApiProblem)))]
 async fn login(users: Users, visit: Visit, Body(login): Body<Login>) -> Result<Response, ApiProblem> {
@@ -53,15 +52,15 @@ async fn login(users: Users, visit: Visit, Body(login): Body<Login>) -> Result<R
 
 async fn sign_in(users: &Users, visit: &Visit, name: String) -> Result<Response, ApiProblem> {
     visit.identify(&name);
-    with_session(users, visit, users.begin_session(name).await?)
+    with_session(users, visit, &users.begin_session(name).await?)
 }
 
 /// The response that gives a browser its session.
-pub(super) fn with_session(users: &Users, visit: &Visit, secret: String) -> Result<Response, ApiProblem> {
+pub(super) fn with_session(users: &Users, visit: &Visit, secret: &str) -> Result<Response, ApiProblem> {
     let gone = || ApiProblem::new(Kind::Forbidden, "the account is removed, or awaits approval");
-    let (_, session, Caller { name, role, tenant }) = users.authenticate(&secret)?.ok_or_else(gone)?;
+    let (_, session, Caller { name, role, tenant }) = users.authenticate(secret)?.ok_or_else(gone)?;
     let identity = IdentityView { name, role, tenant, expires_ms: session.expires };
-    Ok(([(SET_COOKIE, visit.cookie(Some(secret)))], Json(identity)).into_response())
+    Ok((visit.session_headers(Some(secret)), Json(identity)).into_response())
 }
 
 /// Exchange a password for an API token of 90 days, as `godwit login` does.
@@ -72,10 +71,8 @@ async fn login_for_token(users: Users, visit: Visit, Body(login): Body<TokenLogi
     let name = users.check_password(visit.from, Login { name, password }).await?;
     visit.identify(&name);
     let caller = Caller { name, role: UserRole::Viewer, tenant: None };
-    let token = users
-        .create_token(&caller, CreateToken { label, user: None, ttl_ms: Some(LOGIN_LIFETIME), password: None }, None)
-        .await?;
-    Ok((StatusCode::CREATED, Json(token)))
+    let token = CreateToken { label, user: None, ttl_ms: Some(LOGIN_LIFETIME), password: None };
+    Ok((StatusCode::CREATED, Json(users.create_token(&caller, token, None, Basis::Password).await?)))
 }
 
 /// End the session or revoke the token that makes this request.
@@ -84,7 +81,7 @@ async fn logout(users: Users, visit: Visit) -> Result<Response, ApiProblem> {
     if let Some((key, _)) = &visit.credential {
         users.revoke(key.clone()).await?;
     }
-    Ok((StatusCode::NO_CONTENT, [(SET_COOKIE, visit.cookie(None))]).into_response())
+    Ok((StatusCode::NO_CONTENT, visit.session_headers(None)).into_response())
 }
 
 /// Get the caller's name, role and tenant.
@@ -93,7 +90,7 @@ async fn me(Caller { name, role, tenant }: Caller, visit: Visit) -> Json<Identit
     Json(IdentityView { name, role, tenant, expires_ms: visit.credential.and_then(|(_, expires)| expires) })
 }
 
-/// Register an account, which an admin must approve.
+/// Register an account, which an admin must approve. Only a site with `registration = "approval"` takes it.
 #[utoipa::path(post, path = "/v1/auth/register", request_body = Login,
     responses((status = CREATED, body = UserView), (status = "default", body = ApiProblem)))]
 async fn register(users: Users, visit: Visit, Body(login): Body<Login>) -> Created<UserView> {
@@ -109,7 +106,7 @@ async fn invitation(users: Users, visit: Visit, Body(link): Body<InvitationSecre
     users.invitation(visit.from, &link.secret).map(Json)
 }
 
-/// Use an invitation or reset link, and sign in. A reset revokes the user's sessions and tokens.
+/// Use an invitation or reset link, and sign in.
 #[utoipa::path(post, path = "/v1/auth/redeem", request_body = Redeem,
     responses((status = OK, body = IdentityView), (status = "default", body = ApiProblem)))]
 async fn redeem(users: Users, visit: Visit, Body(redeem): Body<Redeem>) -> Result<Response, ApiProblem> {
@@ -160,7 +157,7 @@ async fn create_token(
         (Some(_), Some(password)) => confirm_password(&users, &caller, &visit, password).await.map(|()| None)?,
         (parent, _) => parent,
     };
-    Ok((StatusCode::CREATED, Json(users.create_token(&caller, token, parent).await?)))
+    Ok((StatusCode::CREATED, Json(users.create_token(&caller, token, parent, Basis::Caller(visit.credential_key())).await?)))
 }
 
 /// Revoke an API token, with the tokens, links and invitations that it has made. Its open streams end at once.

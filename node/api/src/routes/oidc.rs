@@ -92,14 +92,14 @@ fn identify(users: &Users, visit: &Visit, person: &Person) {
     visit.describe(&format!("subject {}", person.subject));
 }
 
-/// Exchange the provider's authorization code for a session cookie.
+/// Exchange the provider's authorization code for a session, as `POST /v1/auth/login` gives it.
 #[utoipa::path(post, path = "/v1/auth/oidc/finish", request_body = OidcFinish,
     responses((status = OK, body = IdentityView), (status = "default", body = ApiProblem)))]
 async fn finish_oidc(users: Users, visit: Visit, Body(finish): Body<OidcFinish>) -> Result<Response, ApiProblem> {
     let provider = users.attempt_provider(visit.from)?;
     let signed_in = provider.finish(finish).await?;
     identify(&users, &visit, &signed_in.0);
-    with_session(&users, &visit, users.begin_provided(&provider, signed_in, None).await?.secret)
+    with_session(&users, &visit, &users.begin_provided(&provider, signed_in, None).await?.secret)
 }
 
 /// Begin a sign-in at the identity provider by the device flow, as `godwit login` does.

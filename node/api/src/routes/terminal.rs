@@ -1,6 +1,6 @@
 //! Exec sessions for browsers, which cannot stream a request: one response carries the output, and further requests the input.
 //!
-//! These are ordinary requests, so the guard's roles, CSRF check, shares and revocation hold for them. A WebSocket would
+//! These are ordinary requests, so the guard's roles, session header, shares and revocation hold for them. A WebSocket would
 //! escape the last three.
 
 use std::collections::HashMap;

@@ -121,7 +121,7 @@ async fn remove_user(users: Users, PathParam(name): PathParam) -> Result<StatusC
     users.remove_user(&name).await.map(|()| StatusCode::NO_CONTENT)
 }
 
-/// Create a link with which a user sets a new password. It works once, within three days.
+/// End a user's password, sessions and tokens, and create a link that sets a new password. It works once, within three days.
 #[utoipa::path(post, path = "/v1/users/{user}/reset", params(("user" = String, Path, description = "The user's name.")),
     responses((status = CREATED, body = NewUserInvitation), (status = "default", body = ApiProblem)))]
 async fn reset_password(

@@ -163,7 +163,7 @@ async fn a_tenant_deploys_only_for_itself_and_within_its_quota() {
 }
 
 #[tokio::test]
-async fn a_registration_waits_for_approval_and_a_session_needs_the_csrf_header() {
+async fn a_registration_waits_for_approval_and_a_session_needs_its_cookie_and_its_header() {
     let served = serve_users(false).await;
     served.post("/v1/users", json!({ "name": "root", "role": "admin" })).await;
     let login = json!({ "name": "ana", "password": PASSWORD });
@@ -176,13 +176,14 @@ async fn a_registration_waits_for_approval_and_a_session_needs_the_csrf_header()
     let cookie = signed_in.headers()["set-cookie"].to_str().unwrap().to_owned();
     assert!(cookie.contains("HttpOnly") && cookie.contains("SameSite=Strict"), "{cookie}");
     let stop = || served.tcp("POST /v1/containers/cam/stop").header("cookie", cookie.split(';').next().unwrap());
-    assert_eq!(stop().send().await.unwrap().status(), StatusCode::FORBIDDEN);
-    assert!(stop().header("x-godwit-csrf", "1").send().await.unwrap().status().is_success());
+    let half = &signed_in.headers()["x-godwit-session"];
+    assert_eq!(stop().header("x-godwit-csrf", "1").send().await.unwrap().status(), StatusCode::UNAUTHORIZED);
+    assert!(stop().header("x-godwit-session", half).send().await.unwrap().status().is_success());
 
     let actions: Value = served.get("/v1/actions").await.json().await.unwrap();
     assert_eq!((&actions[0]["user"], &actions[0]["path"]), (&json!("ana"), &json!("/v1/containers/cam/stop")));
     served.request(Method::DELETE, "/v1/users/ana").send().await.unwrap().error_for_status().unwrap();
-    assert_eq!(stop().header("x-godwit-csrf", "1").send().await.unwrap().status(), StatusCode::UNAUTHORIZED);
+    assert_eq!(stop().header("x-godwit-session", half).send().await.unwrap().status(), StatusCode::UNAUTHORIZED);
 }
 
 #[tokio::test]
@@ -240,7 +241,7 @@ async fn a_tls_listener_tells_a_plain_client_to_use_https() {
 }
 
 #[tokio::test]
-async fn a_terminal_takes_input_only_from_the_session_that_opened_it_and_only_with_the_csrf_header() {
+async fn a_terminal_takes_input_only_from_the_session_that_opened_it_and_only_with_its_header() {
     let served = serve_users(false).await;
     served.post("/v1/users", json!({ "name": "root", "role": "admin" })).await;
     let login = json!({ "name": "ana", "password": PASSWORD });
@@ -249,11 +250,11 @@ async fn a_terminal_takes_input_only_from_the_session_that_opened_it_and_only_wi
     let signed_in = served.public("/v1/auth/login", login).await;
     let cookie = signed_in.headers()["set-cookie"].to_str().unwrap().split(';').next().unwrap();
     let send = |route: &str, header: &str, body: Value| {
-        served.tcp(route).header("cookie", cookie).header(header, "1").json(&body).send()
+        served.tcp(route).header("cookie", cookie).header(header, &signed_in.headers()["x-godwit-session"]).json(&body).send()
     };
     let open = |header| send("POST /v1/containers/cam/terminal", header, json!({ "command": ["sh"], "stdin": true }));
-    assert_eq!(open("x-other").await.unwrap().status(), StatusCode::FORBIDDEN);
-    let output = open("x-godwit-csrf").await.unwrap();
+    assert_eq!(open("x-other").await.unwrap().status(), StatusCode::UNAUTHORIZED);
+    let output = open("x-godwit-session").await.unwrap();
 
     let route = format!("POST /v1/terminals/{}", output.headers()["x-godwit-terminal"].to_str().unwrap());
     let typed = json!([{ "kind": "stdin", "data": "bHMK" }, { "kind": "eof" }]);
@@ -261,8 +262,8 @@ async fn a_terminal_takes_input_only_from_the_session_that_opened_it_and_only_wi
         let other = served.tcp(&route).bearer_auth(served.token_of(user).await).json(&typed).send().await.unwrap();
         assert_eq!(other.status(), StatusCode::NOT_FOUND, "{user}");
     }
-    assert_eq!(send(&route, "x-other", typed.clone()).await.unwrap().status(), StatusCode::FORBIDDEN);
-    assert_eq!(send(&route, "x-godwit-csrf", typed).await.unwrap().status(), StatusCode::NO_CONTENT);
+    assert_eq!(send(&route, "x-other", typed.clone()).await.unwrap().status(), StatusCode::UNAUTHORIZED);
+    assert_eq!(send(&route, "x-godwit-session", typed).await.unwrap().status(), StatusCode::NO_CONTENT);
     let output = output.text().await.unwrap();
     assert!(output.matches("bHMK").count() == 1 && output.ends_with("\"code\":3}\n"), "{output}");
 }

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::credentials::Credential;
 use super::invitations::Invitation;
 use super::store::{Batch, Row, Store};
-use super::{Users, passwords, tenants};
+use super::{Users, lineage, passwords, tenants};
 use crate::caller::UserRole;
 use crate::error::{ApiProblem, Kind};
 use crate::view::{AddUser, AuthView, Login, Registration, Rights, UserView};
@@ -78,6 +78,11 @@ pub(super) fn local_account(store: &Store, name: &str) -> Result<Account, ApiPro
         )
         .remedy("change them there, or add a local user with `godwit user add`")
     })
+}
+
+pub(super) fn wrong_password() -> ApiProblem {
+    ApiProblem::new(Kind::Unauthorized, "the user name or the password is wrong")
+        .remedy("try again, or ask an admin of this site for a reset link")
 }
 
 pub(super) fn check_rights(store: &Store, rights: &Rights) -> Result<(), ApiProblem> {
@@ -220,8 +225,7 @@ impl Users {
         let is_right = passwords::verify(login.password, hash.clone()).await?;
         // The password may have been changed meanwhile.
         let Some(account) = self.0.store.get::<Account>(&name)?.filter(|now| is_right && now.password == hash) else {
-            return Err(ApiProblem::new(Kind::Unauthorized, "the user name or the password is wrong")
-                .remedy("try again, or ask an admin of this site for a reset link"));
+            return Err(wrong_password());
         };
         self.0.attempts.lock().succeed(from, Some(&name));
         if account.pending {
@@ -240,6 +244,7 @@ impl Users {
     ) -> Result<(), ApiProblem> {
         let password = Some(passwords::hash(password).await?);
         self.change(move |store| {
+            lineage::parent(store, kept.as_deref())?;
             let ends =
                 |key: &str, one: &Credential| one.user == name && one.is_session() && Some(key) != kept.as_deref();
             let batch = store.deleting(Batch::default(), ends)?;

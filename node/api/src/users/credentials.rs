@@ -4,7 +4,7 @@ use godwit_options::clock::now;
 use godwit_protocol::{Millis, Time};
 use serde::{Deserialize, Serialize};
 
-use super::accounts::{Account, account, local_account, normal};
+use super::accounts::{Account, account, local_account, normal, wrong_password};
 use super::provided::ProvidedSession;
 use super::store::{Batch, Row};
 use super::{Users, id_of, key_of, lineage, new_secret};
@@ -14,11 +14,22 @@ use crate::view::{CreateToken, NewToken, TokenView};
 
 pub const SESSION_LIFETIME: Millis = Millis(7 * 86_400_000);
 
+/// Separates the two random halves of a session's secret, which travel apart. Neither half is a credential.
+pub const SESSION_JOINT: char = '~';
+
 /// Sessions of one user, and as many tokens. A further session ends the oldest.
 const OF_USER_MAX: usize = 64;
 
 /// The beginning of each token, by which scanners for leaked secrets can find it.
 const TOKEN_PREFIX: &str = "gdw_";
+
+/// The proof on which a new credential rests. It is checked again at the write, because a reset may have come between.
+pub enum Basis {
+    /// The user's password.
+    Password,
+    /// The key of the caller's session or token; none for the UNIX socket, the token file and the identity provider.
+    Caller(Option<String>),
+}
 
 /// A session or token, stored under the hash of its secret.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -51,7 +62,13 @@ impl Credential {
     }
 
     pub(super) fn new_secret(&self) -> String {
-        if self.is_session() { new_secret() } else { format!("{TOKEN_PREFIX}{}", new_secret()) }
+        let start = if self.is_session() { format!("{}{SESSION_JOINT}", new_secret()) } else { TOKEN_PREFIX.to_owned() };
+        start + &new_secret()
+    }
+
+    /// Whether it is the session of a sign-in by a browser.
+    pub fn is_browsers(&self) -> bool {
+        self.is_session() && !self.is_providers_token()
     }
 
     pub fn is_session(&self) -> bool {
@@ -67,7 +84,9 @@ impl Users {
     /// The key of a valid secret, with its credential and its user.
     pub(crate) fn authenticate(&self, secret: &str) -> Result<Option<(String, Credential, Caller)>, ApiProblem> {
         let key = key_of(secret);
-        Ok(self.holder(&key)?.map(|(credential, caller)| (key, credential, caller)))
+        // The store may have a session of an earlier release, whose cookie was its whole secret.
+        let found = self.holder(&key)?.filter(|(one, _)| !one.is_browsers() || secret.contains(SESSION_JOINT));
+        Ok(found.map(|(credential, caller)| (key, credential, caller)))
     }
 
     pub(super) fn holder(&self, key: &str) -> Result<Option<(Credential, Caller)>, ApiProblem> {
@@ -97,7 +116,7 @@ impl Users {
     /// Returns the session's secret.
     pub(crate) async fn begin_session(&self, user: String) -> Result<String, ApiProblem> {
         let session = Credential::new(user, None, Some(now().after(SESSION_LIFETIME)))?;
-        Ok(self.issue(session.new_secret(), session).await?.secret)
+        Ok(self.issue(session.new_secret(), session, Basis::Password).await?.secret)
     }
 
     pub(crate) async fn create_token(
@@ -105,6 +124,7 @@ impl Users {
         caller: &Caller,
         token: CreateToken,
         parent: Option<String>,
+        basis: Basis,
     ) -> Result<NewToken, ApiProblem> {
         let user = token.user.as_deref().map_or_else(|| caller.name.clone(), normal);
         if user != caller.name && caller.role != UserRole::Admin {
@@ -116,12 +136,17 @@ impl Users {
         }
         let credential = Credential::new(user, Some(&token.label), token.ttl_ms.map(|ttl| now().after(ttl)))?;
         local_account(&self.0.store, &credential.user)?;
-        self.issue(credential.new_secret(), Credential { parent, ..credential }).await
+        self.issue(credential.new_secret(), Credential { parent, ..credential }, basis).await
     }
 
-    pub(super) async fn issue(&self, secret: String, mut new: Credential) -> Result<NewToken, ApiProblem> {
+    pub(super) async fn issue(&self, secret: String, mut new: Credential, basis: Basis) -> Result<NewToken, ApiProblem> {
         self.change(move |store| {
-            account(store, &new.user)?;
+            let has_password = account(store, &new.user)?.password.is_some();
+            match basis {
+                Basis::Password if has_password => {}
+                Basis::Password => return Err(wrong_password()),
+                Basis::Caller(key) => drop(lineage::parent(store, key.as_deref())?),
+            }
             let latest = lineage::parent(store, new.parent.as_deref())?.and_then(|parent| parent.expires);
             new.expires = new.expires.into_iter().chain(latest).min();
             let mut batch = store.deleting(Batch::default(), |_, one: &Credential| one.has_expired())?;
@@ -169,5 +194,24 @@ impl Users {
     #[doc(hidden)]
     pub async fn revoke(&self, key: String) -> Result<(), ApiProblem> {
         self.change(move |store| store.write(Batch::default().delete::<Credential>(&key))).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::view::{AddUser, Registration};
+
+    #[tokio::test]
+    async fn a_stored_session_whose_cookie_is_its_whole_secret_admits_nobody() {
+        let directory = tempfile::tempdir().unwrap();
+        let users = Users::open(directory.path(), Registration::Invitation).unwrap();
+        let ana = AddUser { name: "ana".to_owned(), role: UserRole::Admin, tenant: None, password: None };
+        users.add_user(ana).await.unwrap();
+        let session = Credential::new("ana".to_owned(), None, None).unwrap();
+        for (secret, admits) in [(new_secret(), false), (session.new_secret(), true)] {
+            users.issue(secret.clone(), session.clone(), Basis::Caller(None)).await.unwrap();
+            assert_eq!(users.authenticate(&secret).unwrap().is_some(), admits);
+        }
     }
 }

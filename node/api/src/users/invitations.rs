@@ -77,15 +77,29 @@ impl Users {
         parent: Option<String>,
         rights: Rights,
     ) -> Result<NewUserInvitation, ApiProblem> {
-        self.change(move |store| check_rights(store, &rights).and_then(|()| create(store, by, parent, None, rights)))
-            .await
+        self.change(move |store| {
+            check_rights(store, &rights)?;
+            create(store, Batch::default(), by, parent, None, rights)
+        })
+        .await
     }
 
-    #[doc(hidden)]
+    /// Ends a user's password, sessions, tokens and open links, and creates a link that sets a new password.
     pub async fn reset(&self, by: String, parent: Option<String>, user: &str) -> Result<NewUserInvitation, ApiProblem> {
         let user = normal(user);
-        self.change(move |store| create(store, by, parent, Some(user.clone()), local_account(store, &user)?.rights))
-            .await
+        self.change(move |store| {
+            let account = Account { password: None, ..local_account(store, &user)? };
+            if by == user || lineage::descends_from(store, parent.clone(), &user)? {
+                let error = format!("a reset of `{user}` would end your own session or token, and lock you out");
+                return Err(ApiProblem::new(Kind::Conflict, error).remedy(format!(
+                    "change the password on the dashboard's page Account, ask another admin, or run `godwit user reset {user}` \
+                     as root on the site's machine"
+                )));
+            }
+            let batch = without_credentials(store, &user)?.put(&user, &account);
+            create(store, batch, by, parent, Some(user), account.rights)
+        })
+        .await
     }
 
     pub(crate) async fn revoke_invitation(&self, id: String) -> Result<(), ApiProblem> {
@@ -104,7 +118,7 @@ impl Users {
         Ok(link.view(&key))
     }
 
-    /// Uses a link. Returns the user's name. A reset also ends the user's sessions, tokens and links.
+    /// Uses a link. Returns the user's name. The tokens that a user has got since the reset end too.
     pub(crate) async fn redeem(&self, from: Option<IpAddr>, redeem: Redeem) -> Result<String, ApiProblem> {
         self.invitation(from, &redeem.secret)?;
         let (key, password) = (key_of(&redeem.secret), Some(passwords::hash(redeem.password).await?));
@@ -118,8 +132,7 @@ impl Users {
                 check_new(store, &name, &account)?;
                 account
             };
-            let batch = store.deleting(Batch::default(), |_, credential: &Credential| credential.user == name)?;
-            let batch = store.deleting(batch, |_, other: &Invitation| other.is_open() && other.concerns(&name))?;
+            let batch = without_credentials(store, &name)?;
             store.write(batch.put(&name, &account).put(&key, &Invitation { used: true, ..link }))?;
             Ok(name)
         })
@@ -127,8 +140,16 @@ impl Users {
     }
 }
 
+/// The removal of a user's sessions, tokens and open links.
+fn without_credentials(store: &Store, user: &str) -> Result<Batch, ApiProblem> {
+    let batch = store.deleting(Batch::default(), |_, credential: &Credential| credential.user == user)?;
+    store.deleting(batch, |_, link: &Invitation| link.is_open() && link.concerns(user))
+}
+
+/// Writes a new link together with `batch`.
 fn create(
     store: &Store,
+    batch: Batch,
     by: String,
     parent: Option<String>,
     user: Option<String>,
@@ -141,7 +162,7 @@ fn create(
     let expires = maker.iter().filter_map(|maker| maker.expires).fold(now().after(LIFETIME), Time::min);
     let secret = new_secret();
     let key = key_of(&secret);
-    let batch = store.deleting(Batch::default(), |_, link: &Invitation| now().since(link.expires) > REMEMBERED)?;
+    let batch = store.deleting(batch, |_, link: &Invitation| now().since(link.expires) > REMEMBERED)?;
     store.write(batch.put(&key, &Invitation { user, rights, created_by: by, expires, used: false, parent }))?;
     Ok(NewUserInvitation { id: id_of(&key), secret, link: None, fingerprint: None, expires_ms: expires })
 }
@@ -156,7 +177,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let store = Store::open(directory.path()).unwrap();
         let made =
-            create(&store, "ana".to_owned(), None, None, Rights { role: UserRole::Viewer, tenant: None }).unwrap();
+            create(&store, Batch::default(), "ana".to_owned(), None, None, Rights { role: UserRole::Viewer, tenant: None }).unwrap();
         let key = key_of(&made.secret);
         let link = Invitation { expires: now(), ..open(&store, &key).unwrap() };
         store.write(Batch::default().put(&key, &link)).unwrap();

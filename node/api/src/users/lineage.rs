@@ -40,6 +40,17 @@ pub(super) fn parent(store: &Store, key: Option<&str>) -> Result<Option<Credenti
     key.map(|key| store.get::<Credential>(key)?.filter(|one| !one.has_expired()).ok_or_else(ended)).transpose()
 }
 
+/// Whether a token is a user's, or ends with one of that user's.
+pub(super) fn descends_from(store: &Store, mut key: Option<String>, user: &str) -> Result<bool, ApiProblem> {
+    while let Some(token) = parent(store, key.as_deref())? {
+        if token.user == user {
+            return Ok(true);
+        }
+        key = token.parent;
+    }
+    Ok(false)
+}
+
 fn is_admins(store: &Store, credential: Option<&Credential>) -> Result<bool, ApiProblem> {
     if let Some(session) = credential.and_then(|one| one.provided.as_ref()) {
         return Ok(session.rights.role == UserRole::Admin);

@@ -25,7 +25,7 @@ use std::sync::{Arc, OnceLock};
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
 pub use chain::PinnedHead;
-pub(super) use credentials::SESSION_LIFETIME;
+pub(super) use credentials::{Basis, SESSION_JOINT, SESSION_LIFETIME};
 use data_encoding::BASE64URL_NOPAD;
 pub(super) use delegated::DelegatedRights;
 use parking_lot::Mutex;

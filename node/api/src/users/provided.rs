@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use super::accounts::{Account, check_rights, check_room};
 use super::attempts::Attempts;
-use super::credentials::Credential;
+use super::credentials::{Basis, Credential};
 use super::invitations::Invitation;
 use super::store::{Batch, Store};
 use super::{Users, key_of};
@@ -203,7 +203,7 @@ impl Users {
         });
         let subject = (provider.settings.issuer.clone(), person.subject);
         self.change(move |store| keep_account(store, &name, subject, rights)).await?;
-        self.issue(secret, credential).await
+        self.issue(secret, credential, Basis::Caller(None)).await
     }
 
     /// Stores a new token of the provider as a credential, or has the provider confirm a session that is due.

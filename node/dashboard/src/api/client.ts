@@ -7,8 +7,19 @@ import { ApiError, isHealthReport, refusal, unreachable } from "./error";
 import type { paths } from "./schema";
 import type { Schemas } from "./types";
 
-/** The header without which the site refuses a request that changes something. */
-export const CSRF_HEADER = "x-godwit-csrf";
+/**
+ * The header, and the key in `localStorage`, of the half of the session's secret that is not in the cookie. A browser
+ * sends the cookie to every port of the site's host, but keeps a `localStorage` for each port.
+ */
+const SESSION = "x-godwit-session";
+
+/** The headers of every request. The site refuses a sign-in without the first, and a session without the second. */
+export function credentials(): [name: string, value: string][] {
+  return [
+    ["x-godwit-csrf", "1"],
+    [SESSION, localStorage.getItem(SESSION) ?? ""],
+  ];
+}
 
 export const IDENTITY_KEY = ["identity"];
 
@@ -36,10 +47,12 @@ export function setIdentity(identity: Schemas["IdentityView"] | null) {
 
 /** `fetch` that throws an `ApiError` unless the request succeeds. */
 export async function send(request: Request): Promise<Response> {
-  request.headers.set(CSRF_HEADER, "1");
+  for (const [name, value] of credentials()) request.headers.set(name, value);
   const response = await fetch(request).catch((error: unknown) => {
     throw request.signal.aborted ? error : unreachable();
   });
+  const half = response.headers.get(SESSION);
+  if (half !== null) localStorage.setItem(SESSION, half);
   if (response.ok) return response;
   const body = await response.text();
   if (request.url.endsWith("/v1/health") && isHealthReport(body)) return new Response(body);

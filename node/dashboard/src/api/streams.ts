@@ -2,7 +2,7 @@
 
 import { createParser } from "eventsource-parser";
 import { bytes } from "../format";
-import { bodyOf, CSRF_HEADER, http, send } from "./client";
+import { bodyOf, credentials, http, send } from "./client";
 import { ApiError, refusal, unreachable } from "./error";
 import type { Schemas } from "./types";
 
@@ -99,7 +99,7 @@ function sendArchive(file: File, name: string, signal: AbortSignal, onProgress: 
   return new Promise<Schemas["ImageView"]>((resolve, reject) => {
     const request = new XMLHttpRequest();
     request.open("POST", `/v1/images/upload${name ? `?name=${encodeURIComponent(name)}` : ""}`);
-    request.setRequestHeader(CSRF_HEADER, "1");
+    for (const [header, value] of credentials()) request.setRequestHeader(header, value);
     request.setRequestHeader("content-type", "application/octet-stream");
     request.upload.onprogress = ({ loaded }) => onProgress(loaded);
     request.onerror = () =>

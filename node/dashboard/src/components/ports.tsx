@@ -4,7 +4,6 @@ import { TextInput, type TextInputProps } from "@mantine/core";
 import { ExternalLink } from "lucide-react";
 import { Fragment } from "react";
 import { api } from "../api/client";
-import { useIdentity } from "../api/session";
 import type { Schemas } from "../api/types";
 import { NONE } from "../format";
 import { portKey, portUrl } from "../logic/ports";
@@ -41,7 +40,7 @@ export function Ports({ view }: { view: Schemas["ContainerView"] }) {
       {port.answers_at.map((site, index) => (
         <Fragment key={site}>
           {index > 0 && ", "}
-          <PortAt {...{ view, port, site }} />
+          <PortAt port={port} site={site} />
         </Fragment>
       ))}
       {port.addresses?.length ? `, only on ${port.addresses.join(", ")}` : null}
@@ -55,13 +54,10 @@ export function Ports({ view }: { view: Schemas["ContainerView"] }) {
 }
 
 /** A site's name, as a link to the port there if a browser can open that. */
-function PortAt({ view, port, site }: { view: Schemas["ContainerView"]; port: Schemas["PortView"]; site: string }) {
+function PortAt({ port, site }: { port: Schemas["PortView"]; site: string }) {
   const sites = api.useQuery("get", "/v1/sites", {}, { staleTime: 60_000 }).data;
   const url = portUrl(port, sites?.find(({ name }) => name === site)?.capacity?.address);
-  const { tenant } = useIdentity();
-  const isGuest = Boolean(view.foreign) || (view.tenant ?? null) !== (tenant ?? null);
-  // A browser sends the session's cookie to every port of the dashboard's host, and so would to the guest's server.
-  if (!url || (isGuest && url.hostname === location.hostname)) return <bdi>{site}</bdi>;
+  if (!url) return <bdi>{site}</bdi>;
   return (
     <a className="outside nowrap" href={url.href} title={url.href} target="_blank" rel="noreferrer">
       {site}:{port.host}

@@ -14,9 +14,10 @@ import { Brand } from "../components/Shell";
 
 export default function Entrance({ secret }: { secret: string | undefined }) {
   const [path] = useLocation();
+  const { data: auth } = api.useQuery("get", "/v1/auth");
   if (secret !== undefined) return <Invitation key={secret} secret={secret} />;
   if (path === RETURN_PATH) return <ProviderReturn />;
-  return path === "/register" ? <Register /> : <SignIn />;
+  return path === "/register" && auth?.registration === "approval" ? <Register /> : <SignIn />;
 }
 
 function Frame({ title, children }: { title: string; children: ReactNode }) {

@@ -63,7 +63,7 @@ pub enum UserCommand {
         #[arg(long)]
         deny: bool,
     },
-    /// Print a link by which a user sets a new password
+    /// End a user's password, sessions and tokens, and print a link that sets a new password
     #[command(after_help = "Examples:\n  godwit user reset ana")]
     Reset {
         /// The user's name

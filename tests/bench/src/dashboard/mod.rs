@@ -138,13 +138,14 @@ fn time_route(node: &Node, route: &str, runs: u16) -> Result<()> {
 /// Four sites with Docker. At each a user has signed in and loaded the dashboard.
 fn idle_sites(quick: bool) -> Result<()> {
     let mesh = Mesh::in_lab(4, &[], &Settings::for_bench().with("api_listen", LAB_ADDRESS))?;
-    let curl = format!("curl -fsS --compressed -o /dev/null -b /tmp/jar -c /tmp/jar http://{LAB_ADDRESS}");
+    let session = r#"-b /tmp/jar -c /tmp/jar -H "$(grep -s ^x-godwit-session /tmp/headers | tr -d '\r')""#;
+    let curl = format!("curl -fsS --compressed -o /dev/null {session} http://{LAB_ADDRESS}");
     for node in &mesh.nodes {
         let login = json!({ "name": USER, "password": add_user(node)? });
         let headers = "-H 'x-godwit-csrf: 1' -H 'content-type: application/json'";
         let assets = format!("curl -fsS --compressed http://{LAB_ADDRESS}/ | grep -o '/assets/[^\"]*'");
         node.site().shell(&format!(
-            "set -e; {curl}/v1/auth/login {headers} -d '{login}'; {curl}/v1/overview; for asset in $({assets}); do {curl}$asset; done"
+            "set -e; {curl}/v1/auth/login {headers} -D /tmp/headers -d '{login}'; {curl}/v1/overview; for asset in $({assets}); do {curl}$asset; done"
         ))?;
     }
     println!("\n| an idle site | resident, MB | CPU, % of a core |\n| --- | --- | --- |");

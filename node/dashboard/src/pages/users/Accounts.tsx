@@ -154,10 +154,11 @@ function UserButtons({ user }: { user: User }) {
         <DialogButton
           label="Reset password"
           title={`Reset the password of ${user.name}`}
-          submit="Create link"
+          submit="Reset password"
           button={IN_ROW}
           action={() => showLink(http.POST("/v1/users/{user}/reset", { params }))}
         >
+          <p>The user&apos;s password, sessions and tokens end at once.</p>
           <p>You get a link with which the user sets a new password.</p>
         </DialogButton>
       )}
