@@ -2,9 +2,12 @@
 //!
 //! Invariant: no IO. The mesh gives up no container by itself, except the members of every-site fleets.
 
+use std::collections::BTreeMap;
+
 use godwit_protocol::ephemeral::{SILENCE, is_marked};
 use godwit_protocol::fleet::Rule;
 use godwit_protocol::record::membership::Role;
+use godwit_protocol::site::Caveats;
 use godwit_protocol::{ContainerId, Millis, SiteId};
 
 use crate::state::State;
@@ -29,6 +32,20 @@ impl State {
     pub fn is_ephemeral(&self, site: &SiteId) -> bool {
         self.declaration(site).is_some_and(|declared| is_marked(self.rules(), &declared.labels))
             && self.member(site).is_some_and(|member| member.role == Role::Member)
+    }
+
+    /// The properties for which a member gets data only if a user names it.
+    #[must_use]
+    pub fn caveats(&self, site: &SiteId) -> Caveats {
+        let lacks_commands = self.operator_of(site).is_some() && self.commands_for(site).is_none();
+        Caveats { is_ephemeral: self.is_ephemeral(site), lacks_commands }
+    }
+
+    /// The argument of [`godwit_protocol::site::Site::set_caveats`].
+    #[must_use]
+    pub fn all_caveats(&self) -> BTreeMap<SiteId, Caveats> {
+        let all = self.members().map(|member| (member.site, self.caveats(&member.site)));
+        all.filter(|(_, caveats)| *caveats != Caveats::default()).collect()
     }
 
     /// All ephemeral members.

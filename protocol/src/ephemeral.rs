@@ -23,5 +23,9 @@ pub const SILENCE: Definition = Definition::number(
 /// Whether a site's labels make it ephemeral under these rules.
 #[must_use]
 pub fn is_marked(rules: u16, labels: &[Label]) -> bool {
-    rules >= RULES && labels.iter().any(|its| LABEL.split_once('=') == Some((its.key.as_str(), its.value.as_str())))
+    rules >= RULES && labels.iter().any(is_label)
+}
+
+pub(crate) fn is_label(label: &Label) -> bool {
+    LABEL.split_once('=') == Some((label.key.as_str(), label.value.as_str()))
 }

@@ -131,6 +131,12 @@ fn a_site_without_commands_gets_neither_a_deployers_grants_nor_the_sites_images(
     kiosk.say(&words(&deploy("--name plain")))?;
     kiosk.say(&words(&deploy("--name strong --cap-add SYS_NICE")))?;
     mesh.moves_and_settles("plain", "s2", "s1")?;
+    mesh.node(1).say(&words(&deploy("--name ours")))?;
+    found.has(
+        "unasked move",
+        &format!("{:?}", mesh.migrate(mesh.node(1), "ours", None)?),
+        "joined with `--no-commands`",
+    );
 
     let revise = |patch: Value| kiosk.post("/v1/containers/plain/revisions", &json!({ "patch": patch }).to_string());
     revise(json!({ "memory_bytes": 96 << 20 }))?;

@@ -63,8 +63,8 @@ fn register_script(mesh: &Mesh) -> Result<()> {
 
 #[test]
 fn the_dashboard_works_in_a_browser() -> Result<()> {
-    let settings =
-        ["44.5052,11.3441", "44.4941,11.3568", "44.4843,11.3302"].map(|at| Settings::usual().with("position", at).with("registration", "approval"));
+    let settings = ["44.5052,11.3441", "44.4941,11.3568", "44.4843,11.3302"]
+        .map(|at| Settings::usual().with("position", at).with("registration", "approval"));
     let mesh = Mesh::joined_in_lab(&["--cpus", "1", "--memory", "2g"], &settings)?;
     let site = mesh.node(1);
     crate::accelerators::plug(mesh.node(2).site(), "jetson")?;

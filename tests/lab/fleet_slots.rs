@@ -66,7 +66,7 @@ fn a_vehicles_member_and_its_volume_find_each_other_and_an_empty_slot_shows() ->
     let mesh = mesh_with(&[(&[], calm()), (&["--no-commands"], calm().with("vote", false))])?;
     let (first, van) = (mesh.node(1), Vehicle::enroll(&mesh, "van")?);
     let (member, volume) = (format!("aide-{:.16}", van.id), format!("trips-{:.16}", van.id));
-    let deploy = format!("godwit deploy --name aide --each-client -v trips:/data {IDLE}");
+    let deploy = format!("godwit deploy --name aide --each-client --sites s1,s2,s3 -v trips:/data {IDLE}");
     says(first, &deploy, "revision 1")?;
     van.start_client()?;
     comes_to_say(first, &format!("godwit exec {member} -- sh -c 'echo monday >/data/day'"), "")?;

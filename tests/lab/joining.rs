@@ -211,6 +211,15 @@ fn a_lost_ephemeral_site_is_removed_with_its_every_site_member_and_stays_for_any
         })
     };
     has(&mesh, 3, 4)?;
+
+    // An only copy goes to an ephemeral site only if the command names it.
+    first.say(&["deploy", "--name", "kept", IMAGE, "--", "--memory-mb", "4"])?;
+    let offer = format!("{:?}", mesh.migrate(&first, "kept", None)?);
+    ensure!(first.container("kept")?.local && offer.contains("the site is ephemeral"), "{offer}");
+    mesh.moves_and_settles("kept", "s1", "s3")?;
+    first.say(&["rm", "--force", "kept"])?;
+    has(&mesh, 3, 4)?;
+
     first.say(&["mesh", "set", "ephemeral_silence_ms=1000"])?;
     mesh.nodes.drain(1..).try_for_each(|node| node.power_off())?;
 

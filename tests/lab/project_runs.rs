@@ -54,7 +54,9 @@ fn a_run_ends_with_its_token_or_password_and_outlasts_a_sign_out() -> Result<()>
     let mesh = site()?;
     let (node, session) = (mesh.node(1), r#"-b /tmp/cookies -H "$(grep ^x-godwit-session /tmp/headers | tr -d '\r')""#);
     let (token, ana) = deployer(node, "ana", None)?;
-    let sign_in = || post(node, "-c /tmp/cookies -D /tmp/headers", "/auth/login", &json!({ "name": "ana", "password": PASSWORD }));
+    let sign_in = || {
+        post(node, "-c /tmp/cookies -D /tmp/headers", "/auth/login", &json!({ "name": "ana", "password": PASSWORD }))
+    };
     let ends = |run: Value, name: &str, expected: &str| {
         // The job's exit may end this session too.
         drop(node.show(&["exec", &format!("{name}-job"), "sh", "-c", ">/go"]));

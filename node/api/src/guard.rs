@@ -348,8 +348,7 @@ async fn authenticate(users: Option<&Users>, secret: Option<String>, visit: &mut
         return Err(ApiProblem::new(Kind::Unauthorized, "the token or session is missing, wrong, expired or revoked")
             .remedy("sign in, run `godwit login URL`, or send the header `authorization: Bearer TOKEN`"));
     };
-    (visit.credential, visit.is_session) =
-        (Some((key, credential.expires)), credential.is_browsers());
+    (visit.credential, visit.is_session) = (Some((key, credential.expires)), credential.is_browsers());
     visit.via = Some(via_of(&caller.name, visit.is_session));
     visit.provided_secret = secret.filter(|_| credential.provided.is_some());
     Ok(caller)

@@ -38,7 +38,9 @@ pub(crate) fn of_container(core: &LoopCore, container: &ContainerId) -> Vec<Site
                     PassageView { verdict: PassageVerdict::Unknown, cause: Some("it has not been heard".to_owned()) }
                 }
             };
-        SitePassage { site, name, verdict, cause }
+        let named_only = core.site.named_only(container, &site).filter(|_| site != me);
+        let cause = cause.or(named_only.map(|why| why.to_string()));
+        SitePassage { site, name, verdict, cause, gets_it_unasked: named_only.is_none() }
     };
     let mut all: Vec<_> =
         state.members().map(|member| member.site).filter(|site| state.is_eligible(site)).map(to).collect();

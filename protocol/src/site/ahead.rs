@@ -102,7 +102,7 @@ impl Site {
         let Some(site) = self.majority(container, all.iter().map(|one| one.serving)) else { return false };
         // An attached client's container goes to its serving site. The signals choose only if that site cannot take it.
         let is_refused =
-            !self.may_have(container)(&site) || self.backoff(container, &site).is_some_and(|last| last.failed);
+            !self.may_get_unasked(container)(&site) || self.backoff(container, &site).is_some_and(|last| last.failed);
         all.iter().any(|one| one.client == *client && one.serving == site && (!one.is_attached || is_refused))
     }
 
@@ -175,7 +175,7 @@ impl Site {
             None => (self.majority(container, all.iter().map(|one| self.destination(one)))?, false),
         };
         let waits = |last: Backoff| now.since(last.since) < last.span && (last.failed || !has_attached);
-        if !self.may_have(container)(&site) || self.backoff(container, &site).is_some_and(waits) {
+        if !self.may_get_unasked(container)(&site) || self.backoff(container, &site).is_some_and(waits) {
             return None;
         }
         let mut movers = all.iter().filter(|one| one.serving == site || self.destination(one) == site);

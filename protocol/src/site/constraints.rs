@@ -19,7 +19,7 @@ impl Site {
     }
 
     /// The constraints of a container and of its followers.
-    fn constraints(&self, container: &ContainerId) -> Vec<Constraints> {
+    pub(super) fn constraints(&self, container: &ContainerId) -> Vec<Constraints> {
         let members = self.group_members(container).filter(|_| self.versions.ledger.rules >= CONSTRAINT_RULES);
         let of_member = |id| {
             let attributes = self.container_attributes(&id);

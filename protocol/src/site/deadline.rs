@@ -169,7 +169,7 @@ impl Site {
             && self.takes_part()
             && (self.is_movable(leader) || self.leaves_as_files(leader))
             && !self.must_stay(leader)
-            && self.destinations(leader).any(|site| self.is_accepting(now, site))
+            && self.unasked_destinations(leader).any(|site| self.is_accepting(now, site))
     }
 
     fn attempts(&self, leader: &ContainerId) -> u8 {

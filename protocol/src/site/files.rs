@@ -72,7 +72,8 @@ impl Site {
                 self.fits_only_restarted(leader, [site].into_iter())
             }
             OfferReason::Drain | OfferReason::Overload { .. } if stay.is_restart_due => true,
-            _ => self.fits_only_restarted(leader, self.destinations(leader)),
+            OfferReason::Manual { prefer: Some(_) } => self.fits_only_restarted(leader, self.destinations(leader)),
+            _ => self.fits_only_restarted(leader, self.unasked_destinations(leader)),
         };
         matches!(why, OfferReason::Manual { .. }) && stay.is_restart_requested
             || !why.is_elective() && self.allows_restart(leader, *why == OfferReason::Drain) && loses_memory()

@@ -1,5 +1,6 @@
 //! A site's view of the mesh: the ledger's containers and offers, its peers' gossip, and its own load.
 
+use alloc::string::ToString;
 use alloc::vec;
 use alloc::vec::Vec;
 
@@ -191,6 +192,9 @@ impl Site {
             return Err(Reason::Failed(Text::clipped("it has no container engine, or the engine does not answer")));
         }
         self.check_constraints(&open.source, &open.body.container)?;
+        if let Some(why) = self.named_only_for(open, &self.config.me) {
+            return Err(Reason::Failed(Text::clipped(&why.to_string())));
+        }
         self.check_versions(open)?;
         self.check_layer_fits(open)?;
         self.check_architecture(&open.body, &capacity.platform)?;

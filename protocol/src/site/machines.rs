@@ -5,7 +5,7 @@
 
 use alloc::collections::BTreeMap;
 use alloc::format;
-use alloc::string::String;
+use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
@@ -254,8 +254,9 @@ impl Site {
     pub(super) fn refuse_unfit_winner(&mut self, now: Time, offer: &OfferId, effects: &mut Vec<Effect>) {
         let Some(open) = self.offers.get(offer) else { return };
         let objection = |(index, effect): (usize, &Effect)| match effect {
-            Effect::Do(handoff::Task { action: Action::Serve { target }, .. }) if self.carries_processes(open) => {
-                Some((index, *target, self.objection(open, target)?))
+            Effect::Do(handoff::Task { action: Action::Serve { target }, .. }) => {
+                let misfit = || self.objection(open, target).filter(|_| self.carries_processes(open));
+                Some((index, *target, self.named_only_for(open, target).map(|why| why.to_string()).or_else(misfit)?))
             }
             _ => None,
         };

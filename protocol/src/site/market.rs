@@ -92,7 +92,7 @@ impl Site {
         let goes = |known: &Known| self.may_go(now, known, limits.dwell, |_| limits.retry);
         let moves = |id: &ContainerId| {
             self.containers.get(id).is_some_and(goes)
-                && mobility::leaves(now, me, &report.body, limits, self.may_have(id))
+                && mobility::leaves(now, me, &report.body, limits, self.may_get_unasked(id))
                 && self.may_react(now, id, &client)
                 && self.evidence(now, &client).is_some()
         };

@@ -24,6 +24,7 @@ mod links;
 mod machines;
 mod market;
 mod neighbours;
+mod only_copies;
 mod placement;
 mod power;
 mod predict;
@@ -69,6 +70,7 @@ pub use links::LinkRate;
 use machines::Machines;
 #[doc(hidden)]
 pub use machines::OfferedNeeds;
+pub use only_copies::{Caveats, NamedOnly};
 use placement::PlacementState;
 pub use placement::{Observation, PlacementConfig};
 use predict::Pace;
@@ -113,6 +115,7 @@ pub struct Site {
     config: Config,
     members: BTreeMap<SiteId, Role>,
     identities: BTreeMap<SiteId, SiteIdentity>,
+    caveats: BTreeMap<SiteId, Caveats>,
     containers: BTreeMap<ContainerId, Known>,
     /// Index: the containers that this site owns, so that no periodic work grows with the mesh's containers.
     owned: BTreeSet<ContainerId>,
@@ -321,6 +324,7 @@ impl Site {
             config,
             members: BTreeMap::new(),
             identities: BTreeMap::new(),
+            caveats: BTreeMap::new(),
             containers: BTreeMap::new(),
             owned: BTreeSet::new(),
             followers: BTreeSet::new(),

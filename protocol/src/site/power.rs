@@ -104,7 +104,7 @@ impl Site {
         let silent = self.peers.iter().filter(|(_, peer)| !peer.is_fresh(now, self.config.stale));
         let sleepers = silent.filter_map(|(site, peer)| self.prospect(site, &peer.capacity)).filter(|peer| {
             peer.traits.asleep
-                && self.may_have(&offer.container)(&peer.site)
+                && self.may_get_unasked(&offer.container)(&peer.site)
                 && wanted.is_none_or(|site| site == peer.site)
                 && peer.capacity.accepting
                 && !self.is_no_gain(offer, &peer.site)

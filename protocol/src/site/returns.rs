@@ -53,7 +53,8 @@ impl Site {
     /// The attribute by which a drain's offer asks the ledger to remember this site.
     pub(super) fn wanted_back(&self, offer: &Offer) -> Option<WantedBack> {
         let is_recorded = self.versions.ledger.rules >= RETURN_RULES;
-        (self.returns.wants_back && is_recorded && offer.why == OfferReason::Drain).then_some(WantedBack)
+        let may_return = self.named_only(&offer.container, &self.config.me).is_none();
+        (self.returns.wants_back && is_recorded && may_return && offer.why == OfferReason::Drain).then_some(WantedBack)
     }
 
     /// Whether a local container's last offer was a return. Its failure delays no drain.

@@ -51,7 +51,9 @@ impl Site {
     pub fn sleepers_to_restart(&self, now: Time) -> Vec<ContainerId> {
         let can_leave = |leader: &ContainerId| match self.deadline {
             Some(_) => self.is_to_leave(now, leader),
-            None => !self.must_stay(leader) && self.destinations(leader).any(|site| self.is_accepting(now, site)),
+            None => {
+                !self.must_stay(leader) && self.unasked_destinations(leader).any(|site| self.is_accepting(now, site))
+            }
         };
         let leaders = self.placement.asleep.keys().copied().filter(|id| self.draining && !self.is_follower(id));
         leaders.filter(|id| self.wants_restart(id, &OfferReason::Drain) && can_leave(id)).collect()

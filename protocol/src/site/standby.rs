@@ -60,6 +60,7 @@ impl Site {
         }
         let is_able = |(site, has): &(&SiteId, &Capacity)| {
             self.is_eligible(site)
+                && self.named_only(container, site).is_none()
                 && has.platform.architecture == offer.needs.architecture
                 && self.fits(&offer, site, has).is_ok()
                 && !self.is_incompatible(now, site, container)
@@ -72,7 +73,10 @@ impl Site {
             .into_iter()
             .map(|(_, site)| site)
             .partition(|site| self.way_to_peer(site, container, true).is_some());
-        Some((offer.needs, if resuming.is_empty() { others } else { resuming }))
+        let able = if resuming.is_empty() { others } else { resuming };
+        // A copy at an ephemeral site is better than none.
+        let (ephemeral, lasting): (Vec<_>, _) = able.into_iter().partition(|site| self.is_ephemeral(site));
+        Some((offer.needs, if lasting.is_empty() { ephemeral } else { lasting }))
     }
 
     /// This site's bid to be a container's standby, if it can run the container and its admission limits allow it.
@@ -91,6 +95,7 @@ impl Site {
             // A container without a limit may grow to any size before its takeover.
             && self.check_guest_memory(container, Bytes(u64::MAX)).is_ok()
             && self.check_constraints(&source, container).is_ok()
+            && self.named_only(container, &self.config.me).is_none()
             && self.profile(container).is_some_and(|profile| self.moves(&profile))
             && self.allot_here(container, &Default::default()).is_ok()
             && needs.architecture == self.config.platform.architecture

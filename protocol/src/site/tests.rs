@@ -10,6 +10,7 @@ mod guests;
 mod machines;
 mod mesh;
 mod neighbours;
+mod only_copies;
 mod placement;
 mod requested;
 mod resources;

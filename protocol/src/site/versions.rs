@@ -363,6 +363,7 @@ impl Site {
     /// As [`Self::is_incompatible`], for an offer that may carry only files.
     pub(super) fn is_unfit_for(&self, now: Time, site: &SiteId, offer: &Offer) -> bool {
         self.rules_out(now, site, &offer.container)
+            || offer.preferred() != Some(*site) && self.named_only(&offer.container, site).is_some()
             || self.lacks_devices(site, &offer.container, !offer.needs.is_for_files())
     }
 

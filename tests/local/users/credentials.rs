@@ -91,9 +91,12 @@ fn the_cookie_that_other_ports_of_the_host_get_authorises_nothing() -> Result<()
     let ((cookie, half), others_half) = session.split_once("\r\n").zip(other.lines().last()).context("no header")?;
     let as_token = format!("authorization: Bearer {}", cookie.split_once('=').context("no value")?.1);
     for who in [cookie, half, &as_token, &format!("{cookie}\r\n{others_half}")] {
-        for request in
-            ["GET /v1/users", "GET /v1/overview/events", "GET /v1/export/records.csv", "POST /v1/containers/db/terminal"]
-        {
+        for request in [
+            "GET /v1/users",
+            "GET /v1/overview/events",
+            "GET /v1/export/records.csv",
+            "POST /v1/containers/db/terminal",
+        ] {
             ensure!(site.status(who, request)? == 401, "{request} is answered with `{who}`");
         }
     }

@@ -157,7 +157,10 @@ async fn create_token(
         (Some(_), Some(password)) => confirm_password(&users, &caller, &visit, password).await.map(|()| None)?,
         (parent, _) => parent,
     };
-    Ok((StatusCode::CREATED, Json(users.create_token(&caller, token, parent, Basis::Caller(visit.credential_key())).await?)))
+    Ok((
+        StatusCode::CREATED,
+        Json(users.create_token(&caller, token, parent, Basis::Caller(visit.credential_key())).await?),
+    ))
 }
 
 /// Revoke an API token, with the tokens, links and invitations that it has made. Its open streams end at once.

@@ -250,7 +250,12 @@ async fn a_terminal_takes_input_only_from_the_session_that_opened_it_and_only_wi
     let signed_in = served.public("/v1/auth/login", login).await;
     let cookie = signed_in.headers()["set-cookie"].to_str().unwrap().split(';').next().unwrap();
     let send = |route: &str, header: &str, body: Value| {
-        served.tcp(route).header("cookie", cookie).header(header, &signed_in.headers()["x-godwit-session"]).json(&body).send()
+        served
+            .tcp(route)
+            .header("cookie", cookie)
+            .header(header, &signed_in.headers()["x-godwit-session"])
+            .json(&body)
+            .send()
     };
     let open = |header| send("POST /v1/containers/cam/terminal", header, json!({ "command": ["sh"], "stdin": true }));
     assert_eq!(open("x-other").await.unwrap().status(), StatusCode::UNAUTHORIZED);

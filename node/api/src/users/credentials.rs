@@ -62,7 +62,8 @@ impl Credential {
     }
 
     pub(super) fn new_secret(&self) -> String {
-        let start = if self.is_session() { format!("{}{SESSION_JOINT}", new_secret()) } else { TOKEN_PREFIX.to_owned() };
+        let start =
+            if self.is_session() { format!("{}{SESSION_JOINT}", new_secret()) } else { TOKEN_PREFIX.to_owned() };
         start + &new_secret()
     }
 
@@ -139,7 +140,12 @@ impl Users {
         self.issue(credential.new_secret(), Credential { parent, ..credential }, basis).await
     }
 
-    pub(super) async fn issue(&self, secret: String, mut new: Credential, basis: Basis) -> Result<NewToken, ApiProblem> {
+    pub(super) async fn issue(
+        &self,
+        secret: String,
+        mut new: Credential,
+        basis: Basis,
+    ) -> Result<NewToken, ApiProblem> {
         self.change(move |store| {
             let has_password = account(store, &new.user)?.password.is_some();
             match basis {

@@ -176,8 +176,15 @@ mod tests {
     fn an_expired_link_is_refused_as_expired() {
         let directory = tempfile::tempdir().unwrap();
         let store = Store::open(directory.path()).unwrap();
-        let made =
-            create(&store, Batch::default(), "ana".to_owned(), None, None, Rights { role: UserRole::Viewer, tenant: None }).unwrap();
+        let made = create(
+            &store,
+            Batch::default(),
+            "ana".to_owned(),
+            None,
+            None,
+            Rights { role: UserRole::Viewer, tenant: None },
+        )
+        .unwrap();
         let key = key_of(&made.secret);
         let link = Invitation { expires: now(), ..open(&store, &key).unwrap() };
         store.write(Batch::default().put(&key, &link)).unwrap();

@@ -45,6 +45,9 @@ pub struct SitePassage {
     pub verdict: PassageVerdict,
     /// What prevents a better verdict.
     pub cause: Option<String>,
+    /// False if only a command that names the site moves the container there, as to an ephemeral site.
+    #[serde(default)]
+    pub gets_it_unasked: bool,
 }
 
 /// The sites with one kind of machine, and the moves from them.

@@ -259,6 +259,7 @@ fn allowed_site(core: &LoopCore, constraints: &Constraints) -> SiteId {
     let is_allowed = |site: &SiteId| state.check_constraints(constraints, site, site).is_ok();
     let is_able = |site: &SiteId| {
         core.site.is_accepting(now, site)
+            && state.caveats(site).against(site, std::slice::from_ref(constraints)).is_none()
             && state.operator_of(site).is_some_and(|its| Some(its) == core.context.own_operator())
             && core.site.announced(now, site).is_none_or(|attributes| !attributes.has::<ClusterNode>())
     };

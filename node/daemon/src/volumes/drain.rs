@@ -10,7 +10,7 @@ use godwit_api::acting;
 use godwit_api::error::ApiProblem;
 use godwit_api::operation::VolumeScope;
 use godwit_api::view::RemainingVolume;
-use godwit_ledger::state::{KeptVolume, State, VolumeStatus};
+use godwit_ledger::state::{KeptVolume, State, VolumeOrigin, VolumeStatus};
 use godwit_options::clock::now;
 use godwit_options::is_claim_volume;
 use godwit_protocol::cluster::ClusterNode;
@@ -84,12 +84,18 @@ impl Volumes {
 
     async fn move_away(self: &Arc<Self>, state: &State, kept: &KeptVolume, mut sites: Vec<(SiteId, bool)>) {
         sites.retain(|(site, _)| check_target(state, site, kept).is_ok() && self.allows(state, site, kept));
+        let constraints = match &kept.origin {
+            VolumeOrigin::Container(_, constraints) => std::slice::from_ref(constraints),
+            _ => &[],
+        };
+        sites.retain(|(site, _)| state.caveats(site).against(site, constraints).is_none());
         sites.sort_by_cached_key(|(site, is_node)| {
             (!is_home(state, site, kept), *is_node != is_claim_volume(kept.name()), *site)
         });
         let (of, begun) = (VolumeScope { scope: kept.entry.id.scope, tenant: kept.tenant().cloned() }, Instant::now());
         let mut why =
-            "no other site of its operator is up, takes containers, and meets its last container's constraints"
+            "no other site of its operator is up, takes containers, and meets its last container's constraints; \
+             an ephemeral site, or one without commands, gets it only by `godwit volume move --to`"
                 .to_owned();
         for (site, _) in sites.into_iter().take(TARGETS_MAX) {
             match self.send((&of, kept.name()), (site, true), None).await {

@@ -17,7 +17,7 @@ use godwit_project::terminal::output::Out;
 use godwit_project::terminal::output::table::{bytes, table};
 use godwit_protocol::policy::facts::SiteClass;
 use godwit_protocol::record::membership::Role;
-use godwit_protocol::{Bytes, ContainerId, OfferId, SiteId, ephemeral};
+use godwit_protocol::{Bytes, ContainerId, OfferId, SiteId};
 use serde::Serialize;
 
 use self::plan::{Amount, Host, Unit, plan};
@@ -141,10 +141,8 @@ async fn examine(
         if members.iter().all(is_free) {
             let check: CheckView = api.get(&["v1", "containers", &first.container.to_string(), "check"], &[]).await?;
             let live = check.sites.iter().filter(|to| check.movable && to.verdict == PassageVerdict::LiveAndBack);
+            let live = live.filter(|to| to.gets_it_unasked);
             targets.extend(live.filter_map(|to| sites.iter().position(|site| site.site == to.site)));
-            // Only a replica or a protected container outlives its site.
-            let outlives = first.fleet.is_some() || first.protection.is_some();
-            targets.retain(|to: &usize| outlives || sites[*to].labels.iter().all(|label| label != ephemeral::LABEL));
         }
         Ok::<(), ApiError>(())
     };
