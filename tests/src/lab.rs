@@ -36,6 +36,8 @@ struct Inner {
     name: String,
     logs: PathBuf,
     keeper: Child,
+    /// Whether each site has an ext4 of its own.
+    has_disks: bool,
     /// Of all its sites, once they are up.
     watch: OnceLock<Watch>,
     /// The failed dumps and restores up to the first injected fault.
@@ -68,6 +70,9 @@ pub fn program() -> PathBuf {
 /// The options of `lab up` for a radio link between any two sites: 20 Mbit/s, a round trip of 60 ms, and 2 % loss each way.
 pub const LOSSY_LINK: [&str; 6] = ["--rate", "20mbit", "--delay", "15ms", "--loss", "1"];
 
+/// The options of `lab up` with which a [power cut](Lab::power_off) loses the writes that were not synced.
+pub const OWN_DISKS: [&str; 2] = ["--disk", "8G"];
+
 impl Lab {
     /// Brings up `sites` sites with the built `godwit` in them; `options` as `lab up` takes them.
     ///
@@ -84,6 +89,7 @@ impl Lab {
             name,
             logs,
             keeper,
+            has_disks: options.contains(&"--disk"),
             watch: OnceLock::new(),
             before_faults: OnceLock::new(),
             expected: Mutex::default(),
@@ -180,13 +186,14 @@ impl Lab {
         run(self.command().args(["cut", &site.name])).map(drop)
     }
 
-    /// Cuts a site's power: all that runs there is gone, and what it had in memory. Its disk stays.
+    /// Cuts a site's power: all that runs there is gone, and what it had in memory. Its disk stays. With [`OWN_DISKS`] that
+    /// loses its unsynced writes; otherwise the machine's page cache keeps them.
     ///
     /// # Errors
     /// When the lab refuses.
     pub fn power_off(&self, site: &Site) -> Result<()> {
         self.injects_faults();
-        run(self.command().args(["kill", &site.name])).map(drop)
+        run(self.command().args([if self.0.has_disks { "power-cut" } else { "kill" }, &site.name])).map(drop)
     }
 
     /// Starts what is off in a site: all of it, or its engine.

@@ -120,8 +120,13 @@ install_limits() {
 install_library() {
   [ ! -e "$LAB_HOME/$1.so" ] || [ -e "$RUN/bin/$1.so" ] || cp -- "$LAB_HOME/$1.so" "$RUN/bin/"
   [ ! -e "$RUN/bin/$1.so" ] || return 0
+  compile "$1" "$RUN/bin/$1.so" -shared -fPIC -ldl -lpthread
+}
+
+# compile NAME OUTPUT [FLAG...]: compiles the lab's NAME.c.
+compile() {
   command -v cc >/dev/null || die "missing command; install it: apt-get install gcc libc6-dev"
-  cc -O2 -shared -fPIC -o "$RUN/bin/$1.so" "$LAB_HOME/$1.c" -ldl -lpthread || die "$1.c does not compile"
+  cc -O2 -o "$2" "$LAB_HOME/$1.c" "${@:3}" || die "$1.c does not compile"
 }
 
 # Godwit's CRIU, or the program in $GODWIT_LAB_CRIU. The `criu` in a site's PATH stays Debian's.

@@ -71,6 +71,25 @@ site_kill() {
   rm -f "$RUN/sites/$1/init" "$RUN/sites/$1/ready"
 }
 
+# Shuts the site's own ext4 down before the kill, because the end of its mounts would sync that. The next start replays the journal.
+site_power_cut() {
+  local disk=$RUN/sites/$1/disk device
+  [ -f "$disk.img" ] || die "power-cut: site $1 has no disk of its own: make the lab with --disk SIZE, or use lab kill"
+  if mountpoint -q "$disk"; then
+    device=$(losetup --noheadings --output NAME --associated "$disk.img")
+    [ -e "$RUN/power-cut" ] || compile power-cut "$RUN/power-cut"
+    # No other site may hear of the errors that follow.
+    site_unplug "$1"
+    "$RUN/power-cut" "$disk" "$device" "$disk.img" || die "power-cut: $disk is not the disk of site $1"
+  fi
+  site_kill "$1"
+  ! mountpoint -q "$disk" || wait_for 20 umount -q "$disk" || die "power-cut: the disk of site $1 is still in use"
+  # A mount before the last user has gone would get the same dead file system.
+  wait_for 20 is_detached "$disk.img" || die "power-cut: the disk of site $1 is still in use"
+}
+
+is_detached() { [ -z "$(losetup --associated "$1")" ]; }
+
 site_remove() {
   local dir=$RUN/sites/$1
   ! mountpoint -q "$dir/disk" || umount "$dir/disk"
