@@ -7,6 +7,7 @@ mod backup;
 mod backup_calendar;
 mod baseline;
 pub mod clock;
+pub mod dependencies;
 mod devices;
 mod directories;
 pub mod error;

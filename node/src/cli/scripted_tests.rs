@@ -8,7 +8,7 @@ use clap::Parser;
 use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::fake;
 use godwit_api::view::{ContainerState, ContainerView, OfferState, OfferView, VolumeList};
-use godwit_project::deployment::dependencies::DEPENDS_ON;
+use godwit_options::dependencies::DEPENDS_ON;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 

@@ -4,7 +4,6 @@
 
 pub mod backup;
 pub mod constraints;
-pub mod dependencies;
 pub mod devices;
 pub mod host_options;
 pub mod limits;

@@ -9,6 +9,7 @@ use godwit_api::view::{
     FleetView, KeyLoss, ProjectChange, Revise, RevisionOutcome, SlotState, SlotView, UpdateOrder, VolumeView,
 };
 use godwit_options::build;
+use godwit_options::dependencies::DEPENDS_ON;
 use godwit_protocol::bounded::Text;
 use godwit_protocol::container::Kind;
 use godwit_protocol::fleet::Slot;
@@ -19,7 +20,6 @@ use super::{Action, ApplyFlags, TIMEOUT, images, losses, of_service, restore};
 use crate::client::fleets::{self, Followed, Wait};
 use crate::client::{ApiClient, volumes};
 use crate::compose::{Project, Service};
-use crate::deployment::dependencies::DEPENDS_ON;
 use crate::deployment::mounts::is_read_only_copy;
 use crate::terminal::error::CliError;
 use crate::terminal::output::Out;

@@ -4,7 +4,7 @@
 
 use godwit_api::lasting::{DIGEST, IMAGE, NO_BACKUP, NO_PROTECTION, Source};
 use godwit_api::view::{ConstraintsView, Deploy, ReservationView, SpecView};
-use godwit_options::NEVER_PULL;
+use godwit_options::{NEVER_PULL, dependencies};
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::{Bytes, MilliCpu};
 
@@ -12,7 +12,7 @@ use super::plan::Deployed;
 use crate::client::defaults::{SERVICE_LIMITS, SiteDefaults};
 use crate::client::{ApiClient, containers, profiles};
 use crate::compose::{Condition, PullPolicy, Service};
-use crate::deployment::{dependencies, process};
+use crate::deployment::process;
 use crate::terminal::error::CliError;
 
 /// The label of the containers that were created under rules 3 or later.

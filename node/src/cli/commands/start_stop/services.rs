@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use godwit_api::view::{ContainerState, ContainerView, FleetView};
 use godwit_options::RunOptions;
-use godwit_project::deployment::dependencies::{self, Dependencies};
+use godwit_options::dependencies::{self, Dependencies};
 
 use super::Verb;
 

@@ -1,8 +1,8 @@
-//! Keeps a service's `depends_on` in a label, so that commands can follow it without the Compose file.
+//! Keeps a service's `depends_on` in a label, so that commands and a boot can follow it without the Compose file.
 
 use std::collections::BTreeMap;
 
-use godwit_options::RunOptions;
+use crate::RunOptions;
 
 /// The label, with a value such as `shop-db:healthy,shop-cache`.
 pub const DEPENDS_ON: &str = "godwit.compose.depends-on";
