@@ -212,6 +212,7 @@ impl Host {
         let failover = Failover::new(self.key.clone(), self.clocks(now), nonce, state, self.protection.stored())
             .with_verdicts(self.protection.verdicts.values().cloned())
             .with_exemptions(self.protection.exemptions.clone());
+        self.protection.has_rebooted = false;
         self.process = Some(Process { brain: site, replica, failover, author, timers: BTreeSet::new() });
         Ok(())
     }

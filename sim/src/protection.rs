@@ -18,6 +18,8 @@ pub struct HostProtection {
     pub copies: BTreeMap<ContainerId, (Signed<Checkpoint>, u64)>,
     /// The longest lease that it may have granted.
     pub longest_lease: Option<Millis>,
+    /// Whether its machine has lost power since its last process began.
+    pub(crate) has_rebooted: bool,
     /// Whether the network delays the grants to it.
     pub gets_grants_late: bool,
     /// Until this time the network delays its takeover records.
@@ -54,6 +56,11 @@ impl HostProtection {
     #[must_use]
     pub fn stored(&self) -> Stored {
         let copies = self.copies.values().map(|(checkpoint, _)| checkpoint.clone()).collect();
-        Stored { longest_lease: self.longest_lease, copies, activated: self.activated.clone() }
+        Stored {
+            longest_lease: self.longest_lease,
+            has_rebooted: self.has_rebooted,
+            copies,
+            activated: self.activated.clone(),
+        }
     }
 }

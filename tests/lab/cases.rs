@@ -70,6 +70,25 @@ fn an_inotify_event_just_before_the_freeze_is_not_lost() -> Result<()> {
     writer.finish().map(drop)
 }
 
+/// The watcher has an unread event for half of the time, so a checkpoint that ignored it would pass one time in 32.
+#[test]
+fn a_takeover_loses_no_inotify_event() -> Result<()> {
+    let (mesh, case) = deploy_with(&cases::WATCHER, &["--on-site-loss", "resume", "--checkpoint-every", "1s"])?;
+    let name = &case.container.name;
+    for _ in 0..5 {
+        let owner = mesh.named(&mesh.node(3).container(name)?.owner_name)?;
+        let standby = mesh.fresh_standby(owner, name)?;
+        owner.site().lab().cut_off(owner.site())?;
+        mesh.taken_over(&standby, name)?;
+        owner.site().lab().heal()?;
+        mesh.until("the sites agree", LONG, |mesh| mesh.agree(&mesh.nodes))?;
+    }
+    // The watcher remembers every loss.
+    let answer = mesh.until("it answers", LONG, |_| case.connect()?.ask("1"))?;
+    ensure!(answer == "1", "{answer}");
+    Ok(())
+}
+
 #[test]
 fn timers_of_each_kind_keep_firing() -> Result<()> {
     moves_whole(&cases::TIMERS)

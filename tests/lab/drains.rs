@@ -127,13 +127,15 @@ fn a_shutdown_moves_containers_away_and_all_run_again_after_all_sites_have_shut_
     let (_, mobile) = mesh.deploy(first, other, &Load::new("mobile", 8).with("-p", "8080:8080"))?;
     let (before, mut client) = (mobile.remember()?, client_of(first)?);
     client.ask::<Count>("GET /")?;
+    let asleep = pinned.remember()?;
 
     shut_down(first)?;
     mobile.check(&before).map_err(|why| mesh.explained(why))?;
     first.power_on()?;
     mesh.until("the pinned container runs after the boot", LONG, |_| pinned.count())?;
+    pinned.check(&asleep).map_err(|why| mesh.explained(why))?;
     println!("{}", first.show(&["drain", "--status"])?);
-    reports(first, &["--status"], OUTCOMES, "mobile=moved pinned=stopped")?;
+    reports(first, &["--status"], OUTCOMES, "mobile=moved pinned=asleep")?;
     reports(first, &["--status"], CONNECTIONS, "mobile=1")?;
     // Only a site whose drain has ended takes a container.
     mesh.until("the container has returned", LONG, |_| {
@@ -143,19 +145,25 @@ fn a_shutdown_moves_containers_away_and_all_run_again_after_all_sites_have_shut_
     })?;
 
     let (_, third) = mesh.deploy(other, other, &Load::new("third", 2))?;
+    // It writes its files until its stop signal, long after its last checkpoint.
+    let (_, protected) = mesh.deploy(other, other, &Load::new("protected", 2).with("--on-site-loss", "resume"))?;
+    mesh.standby(other, "protected")?;
+    let workloads = [mobile, pinned, third, protected];
+    let memories = workloads.iter().map(|workload| workload.remember()).collect::<Result<Vec<_>>>()?;
     for step in [shut_down, Node::power_on] {
         thread::scope(|scope| {
             let all: Vec<_> = mesh.nodes.iter().map(|node| scope.spawn(move || step(node))).collect();
             all.into_iter().try_for_each(|one| one.join().expect("no panic"))
         })?;
     }
-    for workload in [mobile, pinned, third] {
+    for (workload, memory) in workloads.iter().zip(&memories) {
         mesh.until("each container runs after the boot", LONG, |_| workload.count())?;
+        workload.check(memory).map_err(|why| mesh.explained(why))?;
     }
     mesh.until("each runs once", LONG, |mesh| {
         let running = mesh.nodes.iter().map(|node| inspect::containers(node.site(), "running"));
         let running = running.collect::<Result<Vec<_>>>()?.concat();
-        ensure!(running.len() == 3, "{running:?}");
+        ensure!(running.len() == 4, "{running:?}");
         Ok(())
     })
 }

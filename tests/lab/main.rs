@@ -70,6 +70,7 @@ mod output;
 mod partition;
 mod paths;
 mod placement;
+mod power;
 mod project;
 mod project_runs;
 mod protection;

@@ -4,6 +4,7 @@ use anyhow::{Context, Result, ensure};
 use godwit_tests::application::known::{POSTGRESQL, REDIS};
 use godwit_tests::application::{Application, Client, Recipe};
 use godwit_tests::genesis::Settings;
+use godwit_tests::lab::OWN_DISKS;
 use godwit_tests::wait::LONG;
 use godwit_tests::{Mesh, Node};
 
@@ -41,7 +42,7 @@ fn postgresql_survives_a_kill_and_a_power_cut_at_each_step() -> Result<()> {
 }
 
 fn play(database: &Database) -> Result<()> {
-    let mesh = Mesh::joined_in_lab(&[], &[Settings::usual(), Settings::usual()])?;
+    let mesh = Mesh::joined_in_lab(&OWN_DISKS, &[Settings::usual(), Settings::usual()])?;
     let (node, name) = (mesh.node(2), database.recipe.name);
     node.site().lab().injects_faults();
     let application = Application::deploy_with(&mesh, node, mesh.node(1), database.recipe, &["--restart", "always"])?;

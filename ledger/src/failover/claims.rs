@@ -18,6 +18,10 @@ const ASKING: Millis = Millis(150);
 /// The lease times that an owner gets to reconnect after a general outage. By default they outlast the longest wait between dials.
 const OUTAGE_GRACE: u64 = 3;
 
+/// The lease times that an owner gets to boot, from a site that has booted itself and has not heard from it since. A common loss of
+/// power is likely then, after which the owner's disk has writes that no checkpoint has.
+const BOOT_GRACE: u64 = 15;
+
 /// The lease times that an owner gets to come back, before a copy without memory replaces its checkpoint.
 const MEMORY_GRACE: u64 = 2;
 
@@ -37,6 +41,8 @@ pub(super) struct Claims {
     claims: BTreeMap<SiteId, Claim>,
     /// The earliest time at which the owners are looked at again.
     next_look: Time,
+    /// Whether the next look is the first since the machine's boot.
+    has_rebooted: bool,
 }
 
 /// What this site has heard of an owner.
@@ -46,6 +52,8 @@ struct Watch {
     heard: (Time, Millis),
     /// The last time at which a suspicion of it was overdue: the ledger was out of reach, so the silence may be anybody's fault.
     stalled: Option<Time>,
+    /// Whether it has been silent since this machine's boot.
+    may_be_booting: bool,
 }
 
 #[derive(Debug)]
@@ -63,8 +71,14 @@ struct Held<'a> {
 }
 
 impl Claims {
+    pub fn new(has_rebooted: bool) -> Self {
+        Self { has_rebooted, ..Self::default() }
+    }
+
     pub fn heard(&mut self, step: &Step<'_>, owner: SiteId, duration: Millis) {
-        self.watches.entry(owner).and_modify(|watch| watch.heard = (step.now.uptime, duration.min(LEASE_MAX)));
+        if let Some(watch) = self.watches.get_mut(&owner) {
+            (watch.heard, watch.may_be_booting) = ((step.now.uptime, duration.min(LEASE_MAX)), false);
+        }
     }
 
     pub fn approved(&mut self, step: &mut Step<'_>, approval: Signed<TakeoverApproval>, copies: &Copies) {
@@ -99,9 +113,11 @@ impl Claims {
         watched.remove(&me);
         self.next_look = now.uptime.after(Millis(watched.len() as u64 / OWNERS_PER_MS));
         self.watches.retain(|owner, _| watched.contains_key(owner));
+        let may_be_booting = std::mem::take(&mut self.has_rebooted);
         for (site, is_holder) in watched {
             let watch = self.watches.entry(site);
-            let watch = watch.or_insert(Watch { heard: (now.uptime, state.lease_time()), stalled: None });
+            let watch =
+                watch.or_insert(Watch { heard: (now.uptime, state.lease_time()), stalled: None, may_be_booting });
             let (silence, duration) = (now.uptime.since(watch.heard.0).0, watch.heard.1.0);
             let timeout = if is_holder { duration * 3 / 4 } else { duration };
             if state.suspicion(&site).is_some() || silence <= timeout {
@@ -150,12 +166,15 @@ impl Claims {
 
     /// Whether a suspected owner still has its grace.
     fn waits(&self, step: &Step<'_>, owner: &SiteId, copy: &Held<'_>) -> bool {
-        let Some(Watch { heard: (heard, duration), stalled }) = self.watches.get(owner).copied() else { return true };
+        let Some(Watch { heard: (heard, duration), stalled, may_be_booting }) = self.watches.get(owner).copied() else {
+            return true;
+        };
         let lease_end = (copy.tried > Tried::Nothing).then(|| heard.after(duration));
         let runs = |from: Option<Time>, leases: u64| {
             from.is_some_and(|from| step.now.uptime < from.after(Millis(leases * step.state.lease_time().0)))
         };
-        runs(stalled, OUTAGE_GRACE) || runs(lease_end, MEMORY_GRACE)
+        let boot = may_be_booting.then(|| stalled.unwrap_or(heard));
+        runs(boot, BOOT_GRACE) || runs(stalled, OUTAGE_GRACE) || runs(lease_end, MEMORY_GRACE)
     }
 }
 

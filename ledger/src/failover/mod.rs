@@ -70,6 +70,8 @@ pub struct Lease {
 pub struct Stored {
     /// The value of the last [`Effect::KeepLongestLease`].
     pub longest_lease: Option<Millis>,
+    /// Whether the machine has booted since the last process. The owners of its copies may then be booting too.
+    pub has_rebooted: bool,
     /// Its complete copies of other sites' containers.
     pub copies: Vec<Signed<Checkpoint>>,
     /// For each container, the last takeover after which it was brought up here.
@@ -151,7 +153,7 @@ pub enum Input {
     Rebooted {
         /// The container.
         container: ContainerId,
-        /// Whether it ran for long after its last checkpoint.
+        /// Whether its files here may have writes that a checkpoint lacks. It is then restarted from them.
         are_copies_stale: bool,
     },
 }
@@ -220,7 +222,7 @@ impl Failover {
             owner: Owner::default(),
             recoveries: Recoveries::new(stored.activated),
             standbys: Standbys::new(stored.copies),
-            claims: Claims::default(),
+            claims: Claims::new(stored.has_rebooted),
             appended: Vec::new(),
             is_reexecuting: false,
         }

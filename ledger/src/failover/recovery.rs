@@ -153,13 +153,16 @@ impl Recoveries {
         }
     }
 
-    /// Passes on a container whose processes have ended with this machine.
+    /// Passes on a container whose processes have ended with this machine. With stale copies this site is its own heir.
     pub fn rebooted(&mut self, step: &mut Step<'_>, container: ContainerId, are_copies_stale: bool) {
         let state = step.state;
         let Some(known) = state.container(&container).filter(|known| known.owner == step.me) else { return };
         if may_pass_on(state, &container) && known.open.is_none() && !self.is_down(state, step.me, &container) {
-            let cause = if are_copies_stale { PassCause::StaleCopies } else { PassCause::NoMemory };
-            let reason = Text::clipped("its site has rebooted");
+            let (cause, reason) = match are_copies_stale {
+                true => (PassCause::StaleCopies, "its site has rebooted, and has newer files than its checkpoint"),
+                false => (PassCause::NoMemory, "its site has rebooted"),
+            };
+            let reason = Text::clipped(reason);
             self.decide(step, FailoverChange::PassOn(PassOn { container, epoch: known.epoch, cause, reason }));
         }
     }

@@ -189,6 +189,34 @@ fn after_a_general_outage_an_owner_has_time_to_reconnect_but_not_for_ever() {
 }
 
 #[test]
+fn a_standby_that_has_booted_gives_a_silent_owner_time_to_boot_but_not_for_ever() {
+    for (late, owner) in [(80_000, 0), (100_000, 1)] {
+        let mut bench = Bench::new();
+        let stored = Stored { has_rebooted: true, copies: vec![checkpoint(&bench.mesh, 0)], ..Stored::default() };
+        bench.machines[1].0 = Failover::new(key(1), bench.now, 1, &bench.mesh.state, stored);
+        bench.cuts = BTreeSet::from([(0, 1), (0, 2), (0, 3)]);
+        bench.run(late);
+        let cuts = std::mem::take(&mut bench.cuts);
+        bench.run(4_000);
+        assert_eq!(bench.owner(), site(owner), "{late} ms after the others");
+        bench.cuts = cuts;
+        bench.run(16_000);
+        assert_eq!(bench.owner(), site(1), "the grace ends with the owner's first request");
+    }
+}
+
+#[test]
+fn a_rebooted_owner_with_newer_files_restarts_from_them_unless_that_fails() {
+    for (broken, outcome) in [(None, (site(0), false)), (Some(0), (site(1), true))] {
+        let mut bench = Bench::new();
+        bench.broken.extend(broken);
+        bench.step(0, Input::Rebooted { container: container(1), are_copies_stale: true });
+        bench.run(10_000);
+        assert_eq!(bench.outcome(), outcome);
+    }
+}
+
+#[test]
 fn a_process_that_replaces_itself_gets_a_long_lease_also_after_the_rotation_of_its_key() {
     let mut bench = Bench::new();
     bench.step(0, Input::Reexecuting(Millis(30_000), None));

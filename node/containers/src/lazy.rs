@@ -16,7 +16,7 @@ use godwit_protocol::container::Mode;
 use godwit_protocol::device::HostDevices;
 use godwit_protocol::machine::{ProcessNeeds, SocketKinds};
 use godwit_protocol::site::Footprint;
-use godwit_protocol::{Address, Bytes, ContainerId, Hash, ImageId, Millis};
+use godwit_protocol::{Address, Bytes, ContainerId, Hash, ImageId, Millis, Time};
 use tokio::sync::{Mutex, Notify};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
@@ -309,6 +309,7 @@ impl ProtectionOps for LazyRuntime {
         suspend(container: ContainerId) -> ();
         save(container: ContainerId, saver: Saver, dir: PathBuf, with_memory: bool) -> Saved;
         recover(checkpoint: Arc<Unpacked>, former: Address, with_memory: bool) -> ();
+        has_saved_files(members: Vec<ContainerId>, files: Hash, saved: Time) -> bool;
         save_stopped(container: ContainerId, saver: Saver, dir: PathBuf) -> Saved;
         recover_stopped(checkpoint: Arc<Unpacked>) -> ();
         create_restored(saved: Arc<Unpacked>, unnamed: Vec<(String, PathBuf)>) -> ();

@@ -15,7 +15,7 @@ use godwit_oci::fence::Deadline;
 use godwit_protocol::container::Mode;
 use godwit_protocol::machine::{ProcessNeeds, SocketKinds};
 use godwit_protocol::site::Footprint;
-use godwit_protocol::{Address, ContainerId, Hash, ImageId, Millis};
+use godwit_protocol::{Address, ContainerId, Hash, ImageId, Millis, Time};
 
 use super::exec::{ExecSession, ExecSpec};
 use super::migration::saved::{Saved, Saver, Unpacked};
@@ -338,6 +338,9 @@ pub trait ProtectionOps: Send + Sync + Debug {
 
     /// Sends a checkpoint of a running container, which is frozen for a moment. The directory is on a tmpfs, and is removed again.
     fn save(&self, container: ContainerId, saver: Saver, dir: PathBuf, with_memory: bool) -> Answer<'_, Saved>;
+
+    /// Whether the members of a group, which have exited, still have the [files](Saved::files) that they had at the time `saved`.
+    fn has_saved_files(&self, members: Vec<ContainerId>, files: Hash, saved: Time) -> Answer<'_, bool>;
 
     /// Creates a container from a checkpoint, in place of one that does not run, and resumes it or starts it from its files.
     /// A no-op if it runs. `former` is the address that it had when it was saved.

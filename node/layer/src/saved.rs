@@ -71,6 +71,12 @@ impl TreeSaver {
         Ok(bytes)
     }
 
+    /// The [root](Tree::root) of the last round's tree.
+    #[must_use]
+    pub fn root(&self) -> Hash {
+        self.tree.root()
+    }
+
     /// Adds the tree of the last round, which was at [`Moment::Stopped`]. The tasks may run again.
     ///
     /// # Errors

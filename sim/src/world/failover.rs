@@ -269,7 +269,10 @@ impl World {
         }
         unprotected.retain(|(id, _)| !self.awaits_follower(id) && !super::pending::is_deployed(id));
         for container in rebooted {
-            self.failover(at, Input::Rebooted { container, are_copies_stale: false })?;
+            // Containers have no files here, so every other life finds them newer than the checkpoints.
+            let are_copies_stale = self.hosts[at].life.is_multiple_of(2);
+            self.promises.have_newer_files.extend(are_copies_stale.then_some(container));
+            self.failover(at, Input::Rebooted { container, are_copies_stale })?;
         }
         for container in exited {
             self.hosts[at].engine.copies.insert(container, Copy::Running { count: 0, since: self.now, lacks: None });

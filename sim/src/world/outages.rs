@@ -149,6 +149,7 @@ impl World {
         self.die(at)?;
         let host = &mut self.hosts[at];
         host.engine.lose_power();
+        host.protection.has_rebooted = true;
         host.protection.fences.values_mut().for_each(|until| *until = None);
         let away = self.dice.span(away);
         self.put(away, Happening::Start(at));

@@ -25,6 +25,8 @@ pub(super) struct Promises {
     /// The sites that have tried their checkpoint since its last recovery was recorded.
     tried: BTreeSet<(ContainerId, usize)>,
     recovering: BTreeSet<ContainerId>,
+    /// The containers whose rebooted owner has found newer files than any checkpoint, until their recovery is recorded.
+    pub have_newer_files: BTreeSet<ContainerId>,
 }
 
 /// The copy for which `godwit ps` last called a container protected.
@@ -60,6 +62,7 @@ impl World {
                 }
                 Event::Recovered { container, .. } => {
                     self.promises.recovering.remove(container);
+                    self.promises.have_newer_files.remove(container);
                     self.promises.tried.retain(|(id, _)| id != container);
                 }
                 Event::MembershipChanged { change: Change::Rotate(rotation) } => {
@@ -107,10 +110,11 @@ impl World {
         self.promises.left.get(&(container, at)).map_or(Ok(()), |left| self.check_age(container, *left))
     }
 
-    /// A restart without memory comes last: not while the reported copy is untried at a site that answers.
+    /// A restart without memory comes last: not while the reported copy is untried at a site that answers. Newer files go first.
     pub(super) fn check_order(&self, at: usize, order: &RecoveryOrder) -> Result<(), Violation> {
         let (container, state) = (order.container, self.witness.state_at(self.hosts[at].disk.height));
         let resumes = state.protected(&container).is_some_and(|its| its.protection.recovery == Recovery::Resume);
+        let resumes = resumes && !self.promises.have_newer_files.contains(&container);
         let is_passed_over = |report: &&Report| {
             let site = self.hosts[report.at].id;
             let is_able =

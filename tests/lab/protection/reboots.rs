@@ -2,6 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use godwit_tests::genesis::Settings;
+use godwit_tests::lab::OWN_DISKS;
 use godwit_tests::mesh::Load;
 use godwit_tests::wait::LONG;
 use godwit_tests::workload::IMAGE;
@@ -31,14 +32,16 @@ fn keeps_newer_files_aside(Scene { mesh, owner, .. }: &Scene) -> Result<()> {
 }
 
 #[test]
-fn a_rebooted_owner_passes_its_container_to_the_standby_and_keeps_its_newer_files_aside() -> Result<()> {
-    let mesh = docker_mesh()?;
+fn a_rebooted_owner_restarts_from_a_writable_layer_that_is_newer_than_the_checkpoint() -> Result<()> {
+    let mesh = Mesh::in_lab(4, &OWN_DISKS, &Settings::usual())?;
     let scene = Scene::new(&mesh, &small(), RARELY)?;
+    scene.owner.site().shell("sync --file-system /var/lib/docker")?;
     scene.write()?;
     reboot(&scene, scene.fourth(), "true")?;
-    scene.continues_from(&scene.copied)?;
-    scene.belongs_to(scene.standby)?;
-    keeps_newer_files_aside(&scene)
+    scene.answers()?;
+    ensure!(scene.workload.acknowledged()? == [COPIED, UNCOPIED], "it lacks the owner's files");
+    scene.belongs_to(scene.owner)?;
+    mesh.until("the site reports the lost memory", LONG, |_| reports_memory_loss(scene.witness, scene.owner))
 }
 
 /// With containerd's image store only a start shows where the layer is, and a taken port fails that start.

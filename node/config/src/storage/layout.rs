@@ -113,8 +113,8 @@ pub const ACTIVATED: &str = "activated";
 
 /// For each container, this site's `PassOn` or `Recovered` record, until the ledger has it.
 pub const VERDICTS: &str = "verdicts";
-/// Markers of protected containers that have run for long since their last checkpoint.
-pub const STALE: &str = "stale";
+/// For each protected container of this site, the files that its standby's checkpoint has.
+pub const COPIED: &str = "copied";
 /// The longest lease that this validator may have granted, in ms.
 pub const LONGEST_LEASE: &str = "longest-lease";
 

@@ -14,7 +14,7 @@ use godwit_oci::fence::Deadline;
 use godwit_protocol::container::Mode;
 use godwit_protocol::machine::{ProcessNeeds, SocketKinds};
 use godwit_protocol::site::Footprint;
-use godwit_protocol::{Address, ContainerId, Hash, ImageId, Millis};
+use godwit_protocol::{Address, ContainerId, Hash, ImageId, Millis, Time};
 
 use super::Containers;
 use super::needs::NeedsBook;
@@ -331,6 +331,11 @@ impl<E: Engine> ProtectionOps for Containers<E> {
             TRANSFER,
             self.recover_persistently(checkpoint, former, with_memory),
         ))
+    }
+
+    fn has_saved_files(&self, members: Vec<ContainerId>, files: Hash, saved: Time) -> Answer<'_, bool> {
+        let leader = members.first().copied();
+        Box::pin(within("read the files of", leader, Duration::MAX, self.compare_files(members, files, saved)))
     }
 
     fn save_stopped(&self, container: ContainerId, saver: Saver, dir: PathBuf) -> Answer<'_, Saved> {

@@ -4,6 +4,7 @@
 //! Invariant: a sleeper's checkpoint is saved with its files in any case, because it may hold writes that they lack.
 //! Invariant: the freeze waits for the network only when more has changed than the sender buffers.
 
+mod files;
 mod idle;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,7 +16,7 @@ use std::time::{Duration, Instant};
 
 use godwit_checkpoint::criu::Tree;
 use godwit_checkpoint::inventory::{
-    Carried, Databases, Obstacle, Surroundings, device_obstacles, failures, shared_objects,
+    Carried, Databases, InotifyQueues, Obstacle, Surroundings, device_obstacles, failures, shared_objects,
 };
 use godwit_checkpoint::saved::{FrozenMemory, MemorySaver};
 use godwit_layer::Moment;
@@ -56,6 +57,10 @@ const WORK: &str = "work";
 
 /// How often a checkpoint is tried while members start or exit. A repetition sends only the changes, and so is brief.
 const ATTEMPTS: u32 = 3;
+
+/// How many freezes are given up because they meet an unread inotify event, which CRIU would drop. The next one is dumped in any case:
+/// a checkpoint without that event is better than none.
+const FREEZES_WITH_EVENTS: u32 = 8;
 
 impl<E: Engine> Containers<E> {
     /// Saves a container that runs, or a group of which a member runs.
@@ -322,7 +327,7 @@ impl<E: Engine> SaveJob<E> {
         let children = self.assemble(saver, &memory).map_err(ErrorKind::Pack)?;
         let root = add_root(&mut saver.sender, &children).map_err(ErrorKind::Pack)?;
         saver.last_dump = dump.map(|dump| LastDump { children, ..dump });
-        Ok(Saved { root, taken, frozen })
+        Ok(Saved { root, taken, frozen, files: self.digest_of_files(saver) })
     }
 
     fn has_lasting_volume(&self) -> bool {
@@ -392,7 +397,16 @@ impl<E: Engine> SaveJob<E> {
         }
         let (Some(hooks), (answer, released)) = (memory, oneshot::channel()) else { return self.capture_files(saver) };
         drop(hooks.send(answer));
-        self.capture_all(saver, &released.blocking_recv().map_err(|_| ErrorKind::NotRunning)??)
+        let released = released.blocking_recv().map_err(|_| ErrorKind::NotRunning)??;
+        let mut freezes = 0;
+        loop {
+            let queues = if freezes < FREEZES_WITH_EVENTS { self.emptied_queues()? } else { Vec::new() };
+            if let Some(captured) = self.capture_all(saver, &released, &queues)? {
+                return Ok(captured);
+            }
+            freezes += 1;
+            self.members.iter().try_for_each(|one| self.describe(one, saver, None))?;
+        }
     }
 
     /// The right to freeze. One container or group of a site is frozen for a checkpoint at a time.
@@ -420,7 +434,25 @@ impl<E: Engine> SaveJob<E> {
         read.map(|_| Captured::files(taken, began.elapsed()))
     }
 
-    fn capture_all(&self, saver: &mut SaverState, released: &[Released]) -> Result<Captured, ErrorKind> {
+    /// The inotify queues of the running members, once they are empty. A member that does not read its events is left out.
+    fn emptied_queues(&self) -> Result<Vec<InotifyQueues>, ErrorKind> {
+        let mut emptied = Vec::new();
+        for (_, init) in self.running() {
+            let queues = InotifyQueues::of(&Tree::of(init.pid)?);
+            if !queues.is_empty() && preflight::await_transient(|| Ok(queues.losses()))?.is_empty() {
+                emptied.push(queues);
+            }
+        }
+        Ok(emptied)
+    }
+
+    /// Dumps all members. None if one of `queues` has an unread event at the freeze.
+    fn capture_all(
+        &self,
+        saver: &mut SaverState,
+        released: &[Released],
+        queues: &[InotifyQueues],
+    ) -> Result<Option<Captured>, ErrorKind> {
         let _paused = self.pause_sessions();
         let ids = self.members.iter().map(|one| one.container).collect();
         let _suspended = Handle::current().block_on(self.api_sockets.suspend(ids));
@@ -454,16 +486,17 @@ impl<E: Engine> SaveJob<E> {
 
         let (began, taken) = (Instant::now(), now());
         let captured = self.route(NextHop::Nowhere).and_then(|()| {
-            BriefDump::run_all(self.freeze_together(dumps)?, |trees| {
+            let Some(dumps) = self.freeze_together(dumps, queues)? else { return Ok(None) };
+            BriefDump::run_all(dumps, |trees| {
                 let (carried, memory) = self.read_frozen(saver, &mut checked, trees)?;
                 let dump = surroundings.and_then(|its| idle::watch(&checked, trees, (its, sessions), &carried));
-                Ok((carried, memory, dump))
+                Ok(Some((carried, memory, dump)))
             })
         });
         self.hold_loopback(false).and(self.route(NextHop::Here))?;
-        let (frozen, (carried, memory, dump)) = (began.elapsed(), captured?);
+        let (frozen, Some((carried, memory, dump))) = (began.elapsed(), captured?) else { return Ok(None) };
         checked.iter().zip(&carried).try_for_each(|(one, its)| checkpoint_dir::write_carried(&one.member.dir, its))?;
-        Ok(Captured { taken, frozen, memory, dump })
+        Ok(Some(Captured { taken, frozen, memory, dump }))
     }
 
     fn preflight<'a>(&self, member: &'a SavedMember, init: Init) -> Result<CheckedMember<'a>, ErrorKind> {
@@ -501,13 +534,24 @@ impl<E: Engine> SaveJob<E> {
         Handle::current().block_on(all(changes)).map(drop)
     }
 
-    /// Freezes all members before the first is dumped, and holds the segments between them.
-    fn freeze_together(&self, dumps: Vec<BriefDump>) -> Result<Vec<BriefDump>, ErrorKind> {
-        if dumps.len() == 1 {
-            return Ok(dumps);
+    /// Freezes all members before the first is dumped, and holds the segments between them. If one of `queues` has an unread
+    /// event then, the members run on, and the result is none.
+    fn freeze_together(
+        &self,
+        dumps: Vec<BriefDump>,
+        queues: &[InotifyQueues],
+    ) -> Result<Option<Vec<BriefDump>>, ErrorKind> {
+        if dumps.len() == 1 && queues.is_empty() {
+            return Ok(Some(dumps));
         }
         let frozen = side_by_side(dumps, BriefDump::freeze)?;
-        self.hold_loopback(true).map(|()| frozen)
+        if queues.iter().any(|queue| !queue.losses().is_empty()) {
+            return Ok(None);
+        }
+        if frozen.len() > 1 {
+            self.hold_loopback(true)?;
+        }
+        Ok(Some(frozen))
     }
 
     /// Reads the state that the dumps lack: files, pages, and what CRIU loses.

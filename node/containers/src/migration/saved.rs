@@ -23,7 +23,7 @@ use godwit_oci::member::SHM;
 use godwit_pack::{Id, Sender, Store, corrupt};
 use godwit_protocol::group::MAX_GROUP_MEMBERS;
 use godwit_protocol::machine::ProcessNeeds;
-use godwit_protocol::{ContainerId, Time};
+use godwit_protocol::{ContainerId, Hash, Time};
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
@@ -86,6 +86,8 @@ pub struct Saved {
     pub taken: Time,
     /// How long the container was frozen for it.
     pub frozen: Duration,
+    /// The digest of its writable layers and volumes, by which its site recognises them after a reboot.
+    pub files: Hash,
 }
 
 /// Takes successive checkpoints of one container or group for one store. Clones share it. Dropping the last takes a while.

@@ -12,6 +12,7 @@
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use godwit_config::storage::layout::HANDOFFS;
@@ -38,8 +39,9 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{debug, warn};
 
-use super::Protector;
+use super::freshness::StoredCopy;
 use super::revisions::trials_begun;
+use super::{Protector, clocks};
 use crate::activity::Request;
 use crate::loop_core::LoopCore;
 
@@ -77,6 +79,8 @@ pub(super) struct Session {
     failures: u32,
     /// The time of this session's last checkpoint.
     taken: Option<Time>,
+    /// Whether the present checkpoint began behind a fence that stays closed.
+    is_last: bool,
 }
 
 /// For each container, the standby's term when the last checkpoint was requested.
@@ -175,9 +179,6 @@ impl Protector {
                 warn!(%container, fault, "a checkpoint has failed");
             }
             failover.note_fault(container, fault);
-            if result == Copied::Stored {
-                failover.freshness.stored(container);
-            }
             core.enqueue_failover(Input::Copied(container, result));
         });
     }
@@ -219,6 +220,9 @@ impl Protector {
                 none.insert(opened.ok_or(io::ErrorKind::Interrupted)??)
             }
         };
+        let lease_end = self.leases.borrow().get(&order.container).map(|(_, lease)| lease.until.uptime);
+        session.is_last =
+            self.is_stopping.load(Ordering::Relaxed) && lease_end.is_some_and(|end| end <= clocks().uptime);
         session.saver.set_stopped(members.iter().copied().filter(|id| self.context.stopped().has(id)).collect());
         session.saver.set_skips_idle(self.advances_clocks(order.standby).await);
         let dir = self.context.config.run_dir.join(HANDOFFS).join(format!("saving-{}", order.container));
@@ -362,6 +366,7 @@ impl Protector {
             sent: 0,
             failures: 0,
             taken: None,
+            is_last: false,
         })
     }
 
@@ -402,6 +407,13 @@ impl Protector {
             Signed::sign(&self.context.net.mesh(), &self.context.key, body).and_then(|it| encode(&it.into_signed()));
         let (saver, statement) = (session.saver.clone(), signed.map_err(io::Error::other)?);
         let sent = spawn_blocking(move || saver.commit(root, &statement)).await??;
+        match saved {
+            Some(Saved { files, .. }) if order.recovery == Recovery::Resume => {
+                self.record_copy(container, StoredCopy { standby: order.standby, files, is_last: session.is_last })
+                    .await;
+            }
+            _ => self.forget_copy(&container),
+        }
         let (bytes, frozen) = (sent - session.sent, saved.map(|saved| saved.frozen).unwrap_or_default());
         (session.sequence, session.sent) = (sequence, sent);
         if let Some(span) = session.taken.replace(taken).map(|last| taken.since(last)) {

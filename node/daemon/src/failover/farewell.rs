@@ -6,6 +6,7 @@
 //! | stop for good | ended at once | one more behind the closed fence, so that a takeover loses nothing |
 //! | re-execution | lengthened | none |
 
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use godwit_deadline::scaled;
@@ -24,7 +25,7 @@ const RESTART_LEASE: Millis = Millis(30_000);
 /// How long to wait for the validators to grant `RESTART_LEASE`.
 const LENGTHENING: Duration = Duration::from_secs(2);
 
-/// Timeouts for the final checkpoints: before a restart, and before a permanent stop. The systemd unit allows a stop 30 s.
+/// Timeouts for the final checkpoints: before a restart, and before a permanent stop.
 const COPYING: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(20));
 
 /// Interval at which the leases are polled before the daemon re-executes itself.
@@ -42,6 +43,7 @@ impl FailoverHost {
     /// nothing to await.
     pub(crate) fn begin_farewell(&self, core: &mut LoopCore, is_for_good: bool) -> Option<Farewell> {
         core.enqueue_failover(if is_for_good { Input::Stopping } else { Input::Restarting(RESTART_LEASE) });
+        self.protector.is_stopping.store(is_for_good, Ordering::Relaxed);
         self.protector.first_copies.admit_all();
         let has_leases = !self.protector.leases.borrow().is_empty();
         has_leases.then(|| Farewell { began: Instant::now(), is_for_good })

@@ -1,69 +1,91 @@
-//! Records on disk which containers have run for a long time since their last checkpoint. After a reboot such a
-//! container is restarted from its own files, because restoring the checkpoint would roll them back too far.
+//! Records on disk which files the standby of each local container has. After a reboot the container resumes from that checkpoint only
+//! if its own files are still the same, because the checkpoint would undo every later write.
+//!
+//! Invariant: a record that is missing, damaged or behind costs the container its memory, and never a write.
 
-use std::collections::BTreeMap;
-use std::path::Path;
-use std::time::{Duration, Instant};
+use std::collections::BTreeSet;
+use std::fs;
 
-use godwit_config::storage::layout::STALE;
+use godwit_config::storage::layout::COPIED;
 use godwit_config::storage::markers::Markers;
-use godwit_protocol::{ContainerId, Millis};
+use godwit_containers::Error;
+use godwit_containers::traits::ProtectionOps;
+use godwit_options::clock::now;
+use godwit_protocol::{ContainerId, Hash, SiteId, Time};
+use serde::{Deserialize, Serialize};
 use tracing::warn;
 
-/// A checkpoint is stale after three checkpoint intervals plus this margin, which leaves time for a new standby's first copy.
-const MARGIN: Duration = Duration::from_secs(300);
+use super::Protector;
+use super::recover::write_private;
 
-pub(super) struct Freshness {
-    markers: Markers,
-    /// For each container, the time since which it has run without a checkpoint; `None` once it is marked stale.
-    since: BTreeMap<ContainerId, Option<Instant>>,
+/// A checkpoint that a standby has stored.
+#[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
+pub(super) struct StoredCopy {
+    pub standby: SiteId,
+    /// The digest of its files.
+    pub files: Hash,
+    /// Whether it was taken behind a fence that has not opened since. No client has then seen a later write, such as one at the
+    /// stop signal of a shutdown.
+    pub is_last: bool,
 }
 
-impl Freshness {
-    pub fn read(data: &Path) -> Self {
-        let markers = Markers(data.join(STALE));
-        Self { since: markers.all().into_iter().map(|id| (id, None)).collect(), markers }
-    }
-
-    pub fn is_stale(&self, container: &ContainerId) -> bool {
-        self.since.get(container) == Some(&None)
-    }
-
-    pub fn stored(&mut self, container: ContainerId) {
-        if self.since.remove(&container) == Some(None) {
-            self.markers.clear(&container);
-        }
-    }
-
-    /// Notes that a container runs with a lease, and marks its checkpoint stale if none has been stored for too long.
-    pub fn runs(&mut self, container: ContainerId, every: Millis, now: Instant) {
-        let since = self.since.entry(container).or_insert(Some(now));
-        if since.take_if(|since| now.duration_since(*since) > Duration::from_millis(every.0 * 3) + MARGIN).is_some()
-            && let Err(error) = self.markers.set(&container)
-        {
-            warn!(%container, %error, "cannot note that a container's checkpoint is stale");
-        }
-    }
-
-    pub fn retain(&mut self, is_protected: impl Fn(&ContainerId) -> bool) {
-        let gone: Vec<ContainerId> = self.since.keys().filter(|id| !is_protected(id)).copied().collect();
-        gone.into_iter().for_each(|container| self.stored(container));
-    }
+#[derive(Serialize, Deserialize)]
+struct Record {
+    copy: StoredCopy,
+    at: Time,
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+impl Protector {
+    fn records(&self) -> Markers {
+        Markers(self.context.config.data_dir.join(COPIED))
+    }
 
-    #[test]
-    fn a_checkpoint_is_stale_after_the_margin_until_the_next_also_over_a_restart() {
-        let (data, container, start) = (tempfile::tempdir().unwrap(), ContainerId([1; 16]), Instant::now());
-        let mut freshness = Freshness::read(data.path());
-        for (seconds, is_stale) in [(0, false), (315, false), (316, true)] {
-            freshness.runs(container, Millis(5_000), start + Duration::from_secs(seconds));
-            assert_eq!(Freshness::read(data.path()).is_stale(&container), is_stale, "{seconds} s");
+    fn record(&self, leader: ContainerId) -> Option<Record> {
+        serde_json::from_slice(&fs::read(self.path(COPIED, leader)).ok()?).ok()
+    }
+
+    /// The containers that have a record. Without a reboot their fences open again, so no checkpoint remains the last.
+    pub(super) fn open_records(&self) -> BTreeSet<ContainerId> {
+        let reopens = |id: &ContainerId| self.record(*id).is_some_and(|record| record.copy.is_last);
+        let reopened = self.records().all().into_iter().filter(|id| !self.context.has_rebooted() && reopens(id));
+        reopened.for_each(|id| self.forget_copy(&id));
+        self.records().all()
+    }
+
+    /// Records a checkpoint, unless it differs from the last only in its memory.
+    pub(super) async fn record_copy(&self, leader: ContainerId, copy: StoredCopy) {
+        if self.record(leader).is_some_and(|record| record.copy == copy) {
+            return;
         }
-        Freshness::read(data.path()).stored(container);
-        assert!(!Freshness::read(data.path()).is_stale(&container));
+        let (path, record) = (self.path(COPIED, leader), Record { copy, at: now() });
+        let written = tokio::task::spawn_blocking(move || write_private(&path, &serde_json::to_vec(&record)?)).await;
+        if let Ok(Err(error)) = written {
+            warn!(container = %leader, %error, "cannot record a checkpoint: after a reboot the container restarts from its files");
+        }
+        self.event_loop.tell(move |failover, _| failover.copied.extend([leader]));
+    }
+
+    pub(super) fn forget_copy(&self, leader: &ContainerId) {
+        self.records().clear(leader);
+    }
+
+    /// Whether a group that a reboot has ended may have writes here that one of its checkpoints lacks. Fails if the engine does not answer.
+    pub(super) async fn are_copies_stale(&self, members: &[ContainerId]) -> Result<bool, Error> {
+        let Some(Record { copy, at }) = self.record(members[0]) else { return Ok(true) };
+        // A former standby's checkpoint is older, and would be the next to be tried.
+        let holders = self.context.ledger.borrow().holders(&members[0]);
+        if holders.iter().any(|holder| holder.term.is_some() && holder.site != copy.standby) {
+            return Ok(true);
+        }
+        if copy.is_last {
+            return Ok(false);
+        }
+        match self.context.runtime.has_saved_files(members.to_vec(), copy.files, at).await {
+            Err(error) if !error.cause.is_unclear() => {
+                warn!(%error, "cannot compare a container's files with its checkpoint: they count as newer");
+                Ok(true)
+            }
+            same => same.map(|same| !same),
+        }
     }
 }

@@ -136,6 +136,8 @@ impl Protector {
             members.iter().filter(|_| steps.checks_disk).map(|id| self.context.disk.begin_start(*id)).collect();
         let mut starts = starts?;
         starts.push(self.begin_start(members));
+        // A new run may write what no checkpoint has.
+        members.iter().filter_map(|id| self.members(id).first().copied()).for_each(|leader| self.forget_copy(&leader));
         if let Some(isolation) = isolation {
             isolation.enforce().await?;
         }

@@ -27,12 +27,12 @@ mod turns;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Weak};
 use std::time::Instant;
 
 pub(crate) use farewell::Farewell;
 pub(super) use first_fence::stored_exemptions;
-use freshness::Freshness;
 use futures::future::BoxFuture;
 use godwit_config::storage::damage;
 use godwit_config::storage::layout::{ACTIVATED, LONGEST_LEASE, STANDBY, VERDICTS};
@@ -72,7 +72,8 @@ pub(super) struct FailoverHost {
     attempted: BTreeSet<ContainerId>,
     /// The containers that are being deployed into a protected group, each with its leader.
     joining: BTreeMap<ContainerId, ContainerId>,
-    freshness: Freshness,
+    /// The containers with a [record](freshness) of their standby's files.
+    copied: BTreeSet<ContainerId>,
     /// This site's new key, between its rotation and the restart.
     pub successor: Option<SiteId>,
     /// For each fenced container, the job queue of the task that updates its fence.
@@ -102,6 +103,8 @@ pub(super) struct Protector {
     pub first_copies: first_copies::FirstCopies,
     /// The starts that have entered the gate. One is under way while its token lives.
     starts: Mutex<Vec<(ContainerId, Weak<()>)>>,
+    /// Whether the site stops for good, and so opens no fence again.
+    is_stopping: AtomicBool,
 }
 
 /// Callback that says whether a container that exited with this code stays stopped, rather than being restarted by this site.
@@ -136,6 +139,7 @@ impl FailoverHost {
         let record = |id: &ContainerId| Some((*id, read_parsed(&data.join(ACTIVATED).join(id.to_string()))?));
         let stored = Stored {
             longest_lease: read_parsed(&data.join(LONGEST_LEASE)).map(Millis),
+            has_rebooted: context.has_rebooted(),
             copies: stores
                 .iter()
                 .filter_map(|id| standby::statement(&data.join(STANDBY).join(id.to_string())))
@@ -143,7 +147,7 @@ impl FailoverHost {
             activated: activated.iter().filter_map(record).collect(),
         };
         let machine = Failover::new(context.key.clone(), clocks(), rand::random(), &context.ledger.borrow(), stored);
-        let (verdicts, freshness) = (listed(data.join(VERDICTS)), Freshness::read(data));
+        let verdicts = listed(data.join(VERDICTS));
         let verdict = |id: &ContainerId| decode(&fs::read(data.join(VERDICTS).join(id.to_string())).ok()?).ok();
         exemptions.retain(|id, _| !fenced.contains(id));
         first_fence::remember(data, &exemptions);
@@ -161,16 +165,17 @@ impl FailoverHost {
             readiness,
             first_copies,
             starts,
+            is_stopping: AtomicBool::new(false),
         });
         protector.serve_owners();
         let host = Self {
             attempted: protector.recovering().all(),
+            copied: protector.open_records(),
             protector,
             fenced,
             stores,
             activated,
             verdicts,
-            freshness,
             joining: BTreeMap::new(),
             successor: None,
             unready,
@@ -388,7 +393,7 @@ impl FailoverHost {
         });
         let is_copied = |id: &ContainerId| is_ours(id) && core.allows(id, Request::CopyToStandby);
         self.protector.end_sessions(|id| state.standby(id).filter(|_| is_copied(id)).map(|standby| standby.term));
-        self.freshness.retain(is_protected);
+        take_if(&mut self.copied, |id| !is_protected(id)).iter().for_each(|id| self.protector.forget_copy(id));
         for id in take_if(&mut self.stores, |id| !state.keeps_checkpoint(&me, id) && !is_activating(id)) {
             tokio::spawn(Arc::clone(&self.protector).retire_store(id));
         }

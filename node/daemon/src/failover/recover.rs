@@ -18,7 +18,7 @@ use godwit_containers::traits::ProtectionOps;
 use godwit_containers::traits::{LifecycleOps, MigrationOps, StateOps};
 use godwit_containers::{Error, ErrorKind, Spec, State};
 use godwit_file::WriteOptions;
-use godwit_ledger::failover::{Input, RecoveryOrder, RecoveryResult};
+use godwit_ledger::failover::{Input, RecoveryOrder, RecoveryResult, yields_after_reboot};
 use godwit_options::JobSchedule;
 use godwit_options::clock::now;
 use godwit_options::error::chain;
@@ -186,8 +186,8 @@ fn members_of(arrivals: &[Arrival]) -> Vec<ContainerId> {
 }
 
 impl Protector {
-    /// Passes a container that a reboot has killed on to another holder, with its group. Sends true on `tell` only if the
-    /// container turns out to be running; otherwise the ledger decides where it continues.
+    /// Passes a container that a reboot has killed on, with its group: to this site if its files here are the newest, and otherwise
+    /// to another holder. Sends true on `tell` only if the container turns out to be running.
     pub(crate) fn pass_on_after_reboot(
         self: &Arc<Self>,
         core: &mut LoopCore,
@@ -195,13 +195,17 @@ impl Protector {
         tell: oneshot::Sender<bool>,
     ) {
         let (this, members) = (Arc::clone(self), core.ledger.state().group_members(&container));
+        // Any other container is passed on because it has failed to start here.
+        let is_untried = yields_after_reboot(core.ledger.state(), &core.ledger.state().leader(&container));
         // Runs in the container's task queue, so that no start is in progress and every later start sees the decision.
         core.queue_for(container, async move {
             let Ok(states) = this.states(&members).await else { return tell.send(false).unwrap_or_default() };
             if states.iter().all(|state| matches!(state, State::Ended { .. } | State::Absent)) {
                 let leader = members[0];
-                let decide = move |failover: &mut FailoverHost, core: &mut LoopCore| {
-                    let are_copies_stale = failover.freshness.is_stale(&leader);
+                let may_start = is_untried && !states.contains(&State::Absent);
+                let compared = if may_start { this.are_copies_stale(&members).await } else { Ok(false) };
+                let Ok(are_copies_stale) = compared else { return tell.send(false).unwrap_or_default() };
+                let decide = move |_: &mut FailoverHost, core: &mut LoopCore| {
                     if core.has(&container, Activity::Revival) {
                         core.enqueue_failover(Input::Rebooted { container: leader, are_copies_stale });
                     }
@@ -257,7 +261,8 @@ impl Protector {
         arrivals: Vec<Arrival>,
         allowed: Allowed,
     ) -> Result<RecoveryOutcome, Setback> {
-        const GONE: &str = "its processes have ended with their site, and no checkpoint could be resumed";
+        const GONE: &str =
+            "its processes have ended with their site, and no checkpoint of its newest files could be resumed";
         let (runtime, members) = (&self.context.runtime, members_of(&arrivals));
         if members.iter().any(|member| self.awaits_undo(*member)) {
             return Err(Setback::unclear("its interrupted update is still being rolled back"));
@@ -292,10 +297,11 @@ impl Protector {
         self.start_own(&members).await.map(|()| RecoveryOutcome::Restarted(Text::clipped(GONE)))
     }
 
-    /// Starts the members that no operator has stopped, as after a reboot. Once one has started, a group stays here.
+    /// Starts the members that a reboot has ended, or else all that no operator has stopped. Once one has started, a group stays here.
     async fn start_own(&self, members: &[ContainerId]) -> Result<(), Setback> {
         let (runtime, mut has_started, mut failure) = (&self.context.runtime, false, None);
-        for &container in members {
+        let ended = Vec::from_iter(members.iter().copied().filter(|member| self.context.ended().has(member)));
+        for &container in if ended.is_empty() { members } else { &ended[..] } {
             let is_between_runs = self.context.runtime.job_logs().get(container).is_some_and(|log| !log.is_open());
             if is_between_runs || members.len() > 1 && !self.context.allows(&container, Request::AutoStart) {
                 continue;

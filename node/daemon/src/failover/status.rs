@@ -73,18 +73,14 @@ impl FailoverHost {
         self.last_pause >= Some(since) || !self.paused(core).is_empty()
     }
 
-    /// Notes which protected containers run, by the latest measurement, unpauses the exempt ones, and updates the gauge of the stored copies.
+    /// Notes whether a protected container is paused, unpauses the exempt ones, and updates the gauge of the stored copies.
     pub fn measure(&mut self, core: &LoopCore) {
         if !self.paused(core).is_empty() {
             self.last_pause = Some(Instant::now());
         }
-        for (id, _, protected) in core.ledger.state().protected_of(&core.context.me) {
+        for (id, ..) in core.ledger.state().protected_of(&core.context.me) {
             if core.failover.is_exempt(core.ledger.committed(), &id) {
                 self.fenced_with(core, id).into_iter().for_each(|member| self.change_fence(member, FenceJob::Unpause));
-            }
-            let has_lease = core.failover.lease(&id).is_some_and(|lease| clocks().uptime < lease.until.uptime);
-            if has_lease && core.runs_a_member(&id) {
-                self.freshness.runs(id, protected.protection.every, Instant::now());
             }
         }
         core.context.metrics.standby_copies.set(self.reported_copies(core).len().try_into().unwrap_or(i64::MAX));

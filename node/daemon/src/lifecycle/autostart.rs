@@ -1,9 +1,11 @@
 //! Starts a site's containers after a reboot, once each and with fresh processes, because a site may be unattended.
-//! Containers that an operator stopped stay stopped, and those that are to resume are passed on to their standbys.
+//! Containers that had ended or were stopped stay down, and the others keep their [order](super::boot_order). Those that are to resume
+//! are passed on: to their standbys, or to this site if it has newer files.
 //!
 //! Invariant: a container that may run elsewhere is never started. Either a quorum has confirmed the ledger and the container
 //! has no open handoff, or only this site can be running it ([`godwit_ledger::alone`]). A later handoff waits for the start, as it waits for any operator command.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -22,6 +24,7 @@ use godwit_protocol::ContainerId;
 use tokio::sync::oneshot;
 use tracing::{info, warn};
 
+use super::boot_order::Dependency;
 use super::{Lifecycle, LifecycleHost};
 use crate::activity::{Activity, Claim, Decision, Hindrance, Request};
 use crate::loop_core::LoopCore;
@@ -42,6 +45,9 @@ pub fn notice(data: &Path, run: &Path) -> io::Result<()> {
     File::open(data)?.sync_all()
 }
 
+/// The exit codes of the containers that had ended by themselves before the reboot.
+type Finished = BTreeMap<ContainerId, i64>;
+
 /// The task that restarts the containers that a reboot has stopped.
 struct Revival<F> {
     restarted: PathBuf,
@@ -51,9 +57,9 @@ struct Revival<F> {
 }
 
 impl<F: Fn(ContainerId, oneshot::Sender<bool>)> Revival<F> {
-    async fn run(self, site: Lifecycle, protected: Vec<ContainerId>, updated: Vec<ContainerId>) {
+    async fn run(self, site: Lifecycle, protected: Vec<ContainerId>, updated: Vec<ContainerId>, finished: Finished) {
         if self.restarted.exists() {
-            let ended = [ended(&site, protected).await, updated].concat();
+            let ended = [ended(&site, protected, finished).await, updated].concat();
             while let Err(error) = self.note(&ended) {
                 warn!(%error, "cannot record the containers to start after the reboot: trying again");
                 tokio::time::sleep(AFTER_FAILURE).await;
@@ -87,9 +93,9 @@ impl<F: Fn(ContainerId, oneshot::Sender<bool>)> Revival<F> {
     }
 }
 
-/// The containers that have exited, other than jobs between two runs and completed one-shot services, and those of `protected` that
-/// the engine has lost. Waits for the engine, which may start later.
-async fn ended(site: &Lifecycle, mut protected: Vec<ContainerId>) -> Vec<ContainerId> {
+/// The containers that the reboot has ended, those that their restart policy was about to start, and those of `protected` that the
+/// engine has lost. Waits for the engine, which may start later.
+async fn ended(site: &Lifecycle, mut protected: Vec<ContainerId>, finished: Finished) -> Vec<ContainerId> {
     loop {
         if let Ok(found) = site.context.runtime.list().await {
             protected.retain(|id| found.iter().all(|found| found.spec.deploy.container != *id));
@@ -97,8 +103,13 @@ async fn ended(site: &Lifecycle, mut protected: Vec<ContainerId>) -> Vec<Contain
                 let (State::Ended { code }, deploy) = (found.state, &found.spec.deploy) else { return false };
                 let was_in_a_run =
                     || code != 0 && site.job_logs().get(deploy.container).is_some_and(|log| log.is_open());
+                let stays_down =
+                    finished.get(&deploy.container).is_some_and(|code| !deploy.options.restart.applies(*code, 0));
+                // A Pod begins again with its init containers, and a job's log says whether its run was over.
+                let has_own_rule = deploy.options.pod.is_some() || deploy.options.host.schedule.is_some();
                 // A member of a sleeping group had exited before the reboot.
                 site.context.sleepers().of(&deploy.container).is_none()
+                    && (has_own_rule || !stays_down)
                     && (deploy.options.host.schedule.is_none() || was_in_a_run())
                     && !(code == 0 && deploy.options.labels.contains_key(RunOptions::ONE_SHOT))
             });
@@ -117,7 +128,7 @@ fn stopped_by_updates(engine: &Path) -> Vec<ContainerId> {
 
 impl Lifecycle {
     /// Spawns the task that restarts containers after a reboot, if the setting `revive` is on.
-    pub(super) fn revive_all(&self, core: &LoopCore) {
+    pub(super) fn revive_all(&self, core: &LoopCore, finished: Finished) {
         let revival = self.revival();
         if core.context.config.revive {
             let protected = core.ledger.state().all_protected().map(|(id, ..)| id).filter(|id| core.owns(id));
@@ -126,6 +137,7 @@ impl Lifecycle {
                 self.clone(),
                 protected.collect(),
                 stopped_by_updates(&core.context.config.data_dir.join(ENGINE)),
+                finished,
             ));
         } else if core.context.drain.plan().is_some() {
             // The markers are of the drain's fallback, since a boot ends its plan.
@@ -147,21 +159,20 @@ impl Lifecycle {
     }
 
     fn revival(&self) -> Revival<impl Fn(ContainerId, oneshot::Sender<bool>) + Send + Sync + use<>> {
-        let event_loop = self.event_loop.clone();
-        let revive = move |container, tell| {
-            event_loop.tell(move |host, core| host.handle.revive(core, container, tell));
+        let site = self.clone();
+        let revive = move |container: ContainerId, tell: oneshot::Sender<bool>| {
+            let site = site.clone();
+            tokio::spawn(async move {
+                let dependencies = site.dependencies_of(&[container]).await;
+                site.event_loop.tell(move |host, core| host.revive(core, container, &dependencies, tell));
+            });
         };
         Revival { restarted: self.context.config.data_dir.join(RESTARTED), ended: self.context.ended(), revive }
     }
 
-    /// Starts a container that a reboot stopped, if it should run here. Sends `true` on `tell` if no retry is needed.
-    fn revive(&self, core: &mut LoopCore, container: ContainerId, tell: oneshot::Sender<bool>) {
-        let claimed = claim_for_revival(core, container);
-        core.alone.set_waiting(container, claimed.as_ref().err().cloned());
-        let Ok(Some(claim)) = claimed else {
-            let _ = tell.send(claimed.is_ok());
-            return;
-        };
+    /// Starts a container that a reboot stopped, or passes it on.
+    fn start_after_reboot(&self, core: &mut LoopCore, claim: Claim, tell: oneshot::Sender<bool>) {
+        let container = claim.container;
         let leader = core.ledger.state().leader(&container);
         // A group stays once one of its members runs here again.
         if yields_after_reboot(core.ledger.state(), &leader) && !core.runs_a_member(&container) {
@@ -201,6 +212,27 @@ impl Lifecycle {
             };
             let _ = tell.send(is_settled);
         });
+    }
+}
+
+impl LifecycleHost {
+    /// Starts a container that a reboot stopped, if it should run here and has its turn. Sends `true` on `tell` if no retry is needed.
+    fn revive(
+        &mut self,
+        core: &mut LoopCore,
+        container: ContainerId,
+        dependencies: &[Dependency],
+        tell: oneshot::Sender<bool>,
+    ) {
+        let claimed = claim_for_revival(core, container).and_then(|claim| {
+            let awaited = claim.as_ref().and_then(|_| self.boot_order.awaited(core, container, dependencies));
+            awaited.map_or(Ok(claim), Err)
+        });
+        core.alone.set_waiting(container, claimed.as_ref().err().cloned());
+        match claimed {
+            Ok(Some(claim)) => self.handle.start_after_reboot(core, claim, tell),
+            unclaimed => tell.send(unclaimed.is_ok()).unwrap_or_default(),
+        }
     }
 }
 

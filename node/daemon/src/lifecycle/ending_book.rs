@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use godwit_api::view::EndCause;
 use godwit_config::storage::markers::Markers;
+use godwit_file::WriteOptions;
 use godwit_protocol::{ContainerId, Epoch, Millis, Time};
 use serde::{Deserialize, Serialize};
 
@@ -55,6 +56,13 @@ impl EndingBook {
     /// The exit code of a container's last ending.
     pub fn code(&self, container: &ContainerId) -> Option<i64> {
         self.last.get(container)?.ending.code
+    }
+
+    /// The exit code of a container that has ended by itself at this epoch, unless it has run since.
+    pub fn own_exit(&self, container: &ContainerId, epoch: Epoch) -> Option<i64> {
+        let Ending { epoch: its, code, .. } = self.last.get(container)?.ending;
+        let is_own = matches!(self.cause(container)?, EndCause::Completed | EndCause::Crashed | EndCause::OutOfMemory);
+        code.filter(|_| is_own && its == epoch)
     }
 
     pub fn ended(&mut self, container: ContainerId, ending: Ending, revision: u32, now: Time) {
@@ -116,10 +124,11 @@ impl EndingBook {
         self.last.iter().map(report).collect()
     }
 
-    /// The file is not synced: the event loop writes it, and after its loss the engine still has the exit code.
+    /// The file is synced, because a boot starts no container that has ended by it.
     fn store(&mut self, container: ContainerId, stored: StoredEnding) {
         if self.last.insert(container, stored) != Some(stored) {
-            let write = |()| self.files.annotate(&container, &serde_json::to_string(&stored)?);
+            let path = self.files.0.join(container.to_string());
+            let write = |()| godwit_file::write(&path, serde_json::to_vec(&stored)?, WriteOptions::DURABLE);
             if let Err(error) = std::fs::create_dir_all(&self.files.0).and_then(write) {
                 tracing::warn!(%container, %error, "cannot store why a container has ended");
             }

@@ -55,6 +55,12 @@ impl Endings {
         }
     }
 
+    /// The exit codes of the containers that have ended by themselves, and have not run since.
+    pub(super) fn finished(&self, core: &LoopCore) -> BTreeMap<ContainerId, i64> {
+        let owned = core.ledger.state().containers_of(&core.context.me);
+        owned.filter_map(|(id, known)| Some((*id, self.book.own_exit(id, known.epoch)?))).collect()
+    }
+
     /// Clears a container's failures after an update or a restart.
     pub fn reset(&mut self, container: ContainerId) {
         self.kernel.refresh();

@@ -3,6 +3,7 @@
 pub mod admission;
 pub(super) mod adoption;
 pub mod autostart;
+mod boot_order;
 mod claiming;
 pub(crate) mod clashes;
 mod deploy;
@@ -47,6 +48,7 @@ pub(super) struct LifecycleHost {
     pub observed: Observations,
     pub endings: Endings,
     pub supervisor: Supervisor,
+    boot_order: boot_order::BootOrder,
     pub updates: crate::updates::Updates,
     /// The containers that are being stopped because the ledger has refused their pending changes.
     stopping: std::collections::BTreeSet<godwit_protocol::ContainerId>,
@@ -70,8 +72,17 @@ pub(super) struct Lifecycle {
 
 impl LifecycleHost {
     pub fn new(handle: Lifecycle) -> Self {
-        let (observed, supervisor, updates, stopping, protection) = Default::default();
-        Self { endings: Endings::open(&handle.context), handle, observed, supervisor, updates, stopping, protection }
+        let (observed, supervisor, boot_order, updates, stopping, protection) = Default::default();
+        Self {
+            endings: Endings::open(&handle.context),
+            handle,
+            observed,
+            supervisor,
+            boot_order,
+            updates,
+            stopping,
+            protection,
+        }
     }
 
     /// Reconciles interrupted deployments and removals, and restarts containers after a reboot. Deployments and
@@ -86,7 +97,7 @@ impl LifecycleHost {
         Arc::clone(&protector).keep_owed();
         protector.follow_revisions(remote, crate::updates::attributes::covers);
         self.handle.clone().forget_retired();
-        self.handle.revive_all(core);
+        self.handle.revive_all(core, self.endings.finished(core));
     }
 }
 

@@ -131,8 +131,10 @@ impl Lifecycle {
             watch.ignored.take_if(|site| Some(*site) != serving);
             has_clients |= !sites.is_empty();
             let has_packet = sleep.members.iter().any(|member| awaited.contains(&member.address));
-            let is_wanted =
-                has_packet || serving != watch.ignored || self.is_due(&state, &sleep) || leaving.contains(&leader);
+            let keeps_order = sleep.ends_at_boot && sleep.phase == Phase::Asleep;
+            let members = || sleep.members.iter().map(|member| member.container).collect();
+            let is_due = self.is_due(&state, &sleep) && (!keeps_order || self.has_turn_to_wake(members()).await);
+            let is_wanted = has_packet || serving != watch.ignored || is_due || leaving.contains(&leader);
             let is_ours = state.container(&leader).is_some_and(|known| known.owner == self.context.me);
             let patience = match serving {
                 Some(site) if site != self.context.me && sleep.phase == Phase::Asleep => FOLLOWING.0,

@@ -21,7 +21,7 @@ const BUDGET: Duration = Duration::from_secs(180);
 pub(crate) async fn sleep_until_boot(context: &SiteContext, platform: &Platform, began: Instant) {
     let state = context.ledger.borrow().clone();
     if state.rules() < SLEEP_RULES {
-        return warn!("`sleep_on_shutdown` needs `godwit upgrade`: the containers are stopped");
+        return warn!("the containers are stopped, because a sleep through the shutdown needs `godwit upgrade`");
     }
     let leaders =
         state.containers_of(&context.me).filter(|(id, _)| state.leader(id) == **id && state.protector(id).is_none());

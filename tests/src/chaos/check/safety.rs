@@ -86,6 +86,11 @@ fn forbids_restart(timeline: &Timeline, span: Span) -> Option<String> {
     if timeline.host_kills(span).next().is_none() && !timeline.was_taken_over(span) {
         return Some("its host was not killed, and it was not taken over".to_owned());
     }
+    // An owner that returns from a loss of power has newer files than the checkpoint, and restarts the container from them.
+    let owner = timeline.reports_around(span).last().map(|report| site_number(&report.line.owner_name));
+    if timeline.host_kills(span).any(|kill| Some(kill.step.site) == owner) {
+        return None;
+    }
     let protection = timeline.protection_at(span.from_ms)?;
     let standby = protection.standby_name.as_deref()?;
     let has_memory = protection.protected && protection.copy.as_deref() == Some("memory");

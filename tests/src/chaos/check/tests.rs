@@ -199,7 +199,7 @@ fn a_stateless_container_starts_empty_at_a_move_and_not_otherwise() {
 }
 
 #[test]
-fn a_protected_container_loses_its_memory_only_if_its_standby_fails_too_and_never_silently() {
+fn a_protected_container_loses_its_memory_only_if_its_owner_returns_or_its_standby_fails_too_and_never_silently() {
     let lost = || resumed().restarted(60);
     lost().reporting_loss(60).finds(&[Kind::LostMemory]);
     lost().reporting_loss(60).fault(3, Action::PruneImages, 55..55).finds(&[Kind::LostMemory]);
@@ -208,7 +208,7 @@ fn a_protected_container_loses_its_memory_only_if_its_standby_fails_too_and_neve
     lost().reporting_loss(20).fault(3, Action::FillDisk, 55..58).finds(&[Kind::SilentMemoryLoss]);
     lost().container(|it| it.on_site_loss = OnSiteLoss::Restart).finds(&[]);
     let rebooted = Run::new(OnSiteLoss::Resume).fault(2, Action::KillHost, 50..53).restarted(53);
-    rebooted.finds(&[Kind::LostMemory, Kind::SilentMemoryLoss]);
+    rebooted.finds(&[Kind::SilentMemoryLoss]);
 }
 
 #[test]

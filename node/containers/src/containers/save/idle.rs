@@ -67,7 +67,7 @@ impl<E: Engine> SaveJob<E> {
             children[0] = write_directory(&mut saver.sender, &member.dir).map_err(ErrorKind::Pack)?;
         }
         let root = add_root(&mut saver.sender, &children).map_err(ErrorKind::Pack)?;
-        Ok(Some(Saved { root, taken, frozen: Duration::ZERO }))
+        Ok(Some(Saved { root, taken, frozen: Duration::ZERO, files: self.digest_of_files(saver) }))
     }
 }
 

@@ -1,0 +1,81 @@
+//! A power cut of all sites, whose disks lose what was not synced.
+
+use anyhow::{Result, ensure};
+use godwit_tests::Mesh;
+use godwit_tests::wait::LONG;
+
+use crate::applying::{MAKE_IMAGE, says};
+use crate::shared::all_pass;
+
+/// `app` exits unless `db` has written this boot's marker, which takes `db` three seconds. `once` stays up only if it runs again.
+const PROJECT: &str = "
+name: boot
+x-base: &base { image: shell, user: root, stop_signal: SIGKILL, x-godwit: { site: s1 } }
+services:
+  db:
+    <<: *base
+    entrypoint: [sh, -c, 'sleep 3; touch /shared/ready; exec sleep infinity']
+    healthcheck: { test: 'test -e /shared/ready', interval: 1s, retries: 100 }
+    volumes: [/run/shared:/shared]
+  app:
+    <<: *base
+    entrypoint: [sh, -c, 'test -e /shared/ready && exec sleep infinity']
+    depends_on: { db: { condition: service_healthy } }
+    volumes: ['/run/shared:/shared:ro']
+";
+
+const DEPLOY: &str = r#"
+deploy() { godwit deploy --stop-signal SIGKILL --name "$@"; }
+deploy once shell -- sh -c 'test ! -e /ran || exec sleep infinity; touch /ran; sync /ran /'
+for name in written quiet; do
+    deploy $name --volume $name:/data shell -- sh -c 'test -e /data/value || echo old >/data/value; exec sleep infinity'
+done
+mkdir /run/shared; godwit apply --file /tmp/boot.yaml"#;
+
+/// Overwrites a file in place and leaves its time as it was, as a power cut after `fdatasync` may.
+const OVERWRITE: &str = "touch -r /data/value /dev/shm/time; echo new 1<>/data/value; \
+    touch -r /dev/shm/time /data/value; sync /data/value";
+
+/// For three sites with [disks of their own](godwit_tests::lab::OWN_DISKS), and no container.
+pub fn a_boot_keeps_synced_writes_and_a_projects_order_and_repeats_no_finished_container(mesh: &Mesh) -> Result<()> {
+    let owner = mesh.node(1);
+    owner.site().shell(&MAKE_IMAGE.replace("which ", "which sync touch "))?;
+    owner.put("/tmp/boot.yaml", PROJECT.as_bytes())?;
+    says(mesh, DEPLOY, "boot-app created")?;
+    // Docker syncs no image.
+    owner.site().shell("sync --file-system /var/lib/docker")?;
+    for name in ["written", "quiet"] {
+        owner.say(&["update", name, "--on-site-loss", "resume", "--checkpoint-every", "1h"])?;
+    }
+    ["written", "quiet"].into_iter().try_for_each(|name| mesh.standby(owner, name).map(drop))?;
+    let is = |name: &str, state: &str| {
+        let line = owner.line(name)?;
+        ensure!(line["state"] == state, "{name} is not {state}: {line}");
+        Ok(line)
+    };
+    mesh.until("a container has finished", LONG, |_| is("once", "stopped"))?;
+    owner.say(&["exec", "written", "--", "sh", "-c", OVERWRITE])?;
+
+    mesh.nodes.iter().rev().try_for_each(|node| node.power_off())?;
+    mesh.nodes.iter().rev().try_for_each(|node| node.site().lab().power_on(node.site()))?;
+    owner.site().shell("mkdir /run/shared")?;
+    mesh.nodes.iter().rev().try_for_each(|node| node.start())?;
+    let settled = format!("test ! -e {0}/restarted && test -z \"$(ls {0}/ended)\"", owner.data());
+    mesh.until("the owner has dealt with all containers", LONG, |_| owner.site().shell(&settled))?;
+    let value =
+        mesh.until("the container runs", LONG, |_| owner.show(&["exec", "written", "--", "cat", "/data/value"]))?;
+    mesh.until("the other runs", LONG, |_| owner.show(&["exec", "quiet", "--", "cat", "/data/value"]))?;
+    mesh.until("the sites agree", LONG, |mesh| mesh.agree(&mesh.nodes))?;
+    let has_memory = |name: &str, expected: bool| {
+        let line = is(name, "running")?;
+        ensure!(line["memory_loss"].is_null() == expected, "{line}");
+        Ok(())
+    };
+    let is_kept = || {
+        ensure!(value.trim() == "new", "the synced write is lost");
+        mesh.until("the lost memory is reported", LONG, |_| has_memory("written", false))
+    };
+    let runs = |name: &str| owner.say(&["exec", name, "--", "sleep", "1"]).map(drop);
+    all_pass([is_kept(), has_memory("quiet", true), runs("boot-app"), is("once", "stopped").map(drop)])
+        .map_err(|why| mesh.explained(why))
+}
