@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Builds `godwit` and `godwit-runtime` of a released commit from the git history, and prints their directory.
 #
-#   tests/release.sh COMMIT   the releases are 539b261, bf16ee0, 78b6a515 and 5fa9fb9b
+#   tests/release.sh COMMIT   the releases are 539b261, bf16ee0, 78b6a515, 5fa9fb9b and 6dc1ea47
 #
 # Build the workspace first: the release then reuses its compiled dependencies. The programs have no dashboard,
 # and stay in $GODWIT_CACHE (default /var/cache/godwit-build).

@@ -36,7 +36,7 @@ FAULTS='(package(godwit-tests) and test(/^(early|kill|faults)::/))'
 AGE='(package(godwit-tests) and test(/^age::/))'
 KUBERNETES='(package(godwit-tests) and test(/^kubernetes::/))'
 # The released commits, which tests/lab/upgrade.rs runs beside this one.
-RELEASES=(539b261 bf16ee0 78b6a515 5fa9fb9b)
+RELEASES=(539b261 bf16ee0 78b6a515 5fa9fb9b 6dc1ea47)
 target=${CARGO_TARGET_DIR:-target}
 
 # Errors say in words where they come from.

@@ -16,7 +16,8 @@ use crate::early::was_early;
 const FIRST_RELEASE: &str = "539b261";
 const SECOND_RELEASE: &str = "bf16ee0";
 pub const THIRD_RELEASE: &str = "78b6a515";
-pub const LAST_RELEASE: &str = "5fa9fb9b";
+pub const FOURTH_RELEASE: &str = "5fa9fb9b";
+const LAST_RELEASE: &str = "6dc1ea47";
 
 const PROGRAMS: [&str; 2] = ["godwit", "godwit-runtime"];
 
@@ -66,8 +67,57 @@ fn follows_rules(mesh: &Mesh, rules: u64) -> Result<()> {
 }
 
 #[test]
-fn sites_of_the_last_release_protect_and_move_a_container_with_new_ones_and_are_upgraded() -> Result<()> {
-    mixed_mesh(LAST_RELEASE, "0.3.0", 4)
+fn a_mesh_of_the_last_release_is_upgraded_site_by_site_under_load_and_loses_nothing() -> Result<()> {
+    let lab = Lab::up(3, &[])?;
+    let nodes: Vec<Node> = (1..=3).map(|number| Node::in_lab(&lab.site(number))).collect();
+    install_release(&nodes, LAST_RELEASE)?;
+    let mut mesh = Mesh::up(nodes[0].clone(), &Settings::usual())?;
+    nodes[1..].iter().try_for_each(|node| mesh.join(node.clone(), &[], &Settings::usual()))?;
+    mesh.has_validators(3)?;
+    follows_rules(&mesh, 5)?;
+    let [s1, s2, s3] = [1, 2, 3].map(|number| mesh.node(number));
+
+    let (_, workload) = mesh.deploy(s1, s3, &Load::new("busy", 16).with("-v", "busy:/data"))?;
+    let (_, stopped) = mesh.deploy(s2, s3, &Load::new("stopped", 1).with("-v", "stopped:/data"))?;
+    workload.acknowledge(1)?;
+    stopped.acknowledge(2)?;
+    s2.say(&["stop", "stopped"])?;
+    let (probe, asking, before) = (workload.probe()?, workload.ask_on(false, 20)?, workload.remember()?);
+    let moves = |from: &Node, to: &Node| {
+        mesh.moves_and_settles("busy", &from.name, &to.name)?;
+        workload.check(&before).map_err(|why| mesh.explained(why))
+    };
+
+    // The owner is upgraded under its container, which then moves to an old site and back.
+    install_this_release(&mesh, s1)?;
+    workload.check(&before)?;
+    moves(s1, s2)?;
+    moves(s2, s1)?;
+    let said = refusal(s1, &["upgrade"])?;
+    ensure!(said.contains("s2 runs godwit 0.4.0"), "{said}");
+    install_this_release(&mesh, s2)?;
+    install_this_release(&mesh, s3)?;
+    follows_rules(&mesh, 5)?;
+    upgrade_rules(&mesh)?;
+    moves(s1, s3)?;
+    probe.finish()?.is_whole()?;
+    let answers = asking.finish()?;
+    ensure!((answers.connections, answers.failed) == (1, 0), "{answers:?}");
+    ensure!(workload.acknowledged()? == [1], "`busy` has lost its file");
+
+    // The files that the last release has left in Docker are out of reach of its prunes.
+    s2.site().shell("docker system prune --all --force && docker volume prune --all --force")?;
+    s2.say(&["start", "stopped"])?;
+    let kept = mesh.until("the stopped container answers", LONG, |_| stopped.acknowledged())?;
+    ensure!(kept == [2], "`stopped` has {kept:?}");
+    let audit: Value = s2.ask(&["audit", "--live"])?;
+    ensure!(audit["verdict"] == "ok" && audit["records"]["upgrade"] == 1 && audit["records"]["done"] == 3, "{audit}");
+    mesh.until("all are healthy", LONG, |mesh| mesh.nodes.iter().try_for_each(|node| node.say(&["health"]).map(drop)))
+}
+
+#[test]
+fn sites_of_the_fourth_release_protect_and_move_a_container_with_new_ones_and_are_upgraded() -> Result<()> {
+    mixed_mesh(FOURTH_RELEASE, "0.3.0", 4)
 }
 
 #[test]
@@ -139,10 +189,10 @@ fn mixed_mesh(commit: &str, version: &str, rules: u64) -> Result<()> {
 }
 
 #[test]
-fn a_validator_approves_the_upgrade_that_a_site_of_the_last_release_proposes() -> Result<()> {
+fn a_validator_approves_the_upgrade_that_a_site_of_the_fourth_release_proposes() -> Result<()> {
     let lab = Lab::up(2, &["--no-engine"])?;
     let mesh = Mesh { nodes: [2, 1].map(|number| Node::in_lab(&lab.site(number))).into() };
-    install_release(&mesh.nodes[..1], LAST_RELEASE)?;
+    install_release(&mesh.nodes[..1], FOURTH_RELEASE)?;
     genesis::found_with(&mesh.nodes, &[], &["--rules", "2"], &Settings::for_tests())?;
     mesh.nodes.iter().try_for_each(Node::start)?;
     mesh.until("the sites have heard each other's versions", LONG, |mesh| {

@@ -20,15 +20,15 @@ use godwit_ledger::testing::{client_key, container, site};
 use godwit_net::metrics::{Channel, Metrics};
 use godwit_net::{Protocol, Refusal};
 use godwit_protocol::attributes::Tag;
-use godwit_protocol::handoff::files;
+use godwit_protocol::handoff::{early, files};
 use godwit_protocol::manifest::Manifest;
 use godwit_protocol::operator::Home;
 use godwit_protocol::parameters::{DEFINITIONS, Definition};
 use godwit_protocol::policy::{facts, reliable, reservation};
 use godwit_protocol::record::{abort, client, quorum_recovery, register};
 use godwit_protocol::{
-    Hash, OfferId, RecordId, actor, application, availability, cluster, constraints, device, fleet, group,
-    neighbourhood, profile, protection, seats, site, vehicle, version,
+    Hash, OfferId, RecordId, actor, application, availability, cluster, constraints, device, fleet, group, hosting, lan, machine,
+    neighbourhood, profile, protection, returns, seats, site, vehicle, version,
 };
 use godwit_tests::artifacts;
 use serde_json::{Value, from_value, json};
@@ -68,6 +68,8 @@ pub fn state(state: &State) -> Value {
         "volumes": state.members().flat_map(|member| state.volumes_kept_at(&member.site)).collect::<Vec<_>>(),
         "banned": state.banned().collect::<Vec<_>>(),
         "last_recovery": state.last_recovery(),
+        "reboots": state.members().map(|member| state.reboot_round(&member.site)).collect::<Vec<_>>(),
+        "first_sites": state.containers().map(|(id, _)| state.first_site(id)).collect::<Vec<_>>(),
     })
 }
 
@@ -213,6 +215,24 @@ pub fn rules_4() -> Result<BTreeSet<String>> {
     {
         lines.insert(format!("member in slot {slot} {}", from_value::<fleet::Slot>(slot.clone())?.name("web")));
     }
+    Ok(lines)
+}
+
+/// As [`rules_4`], with the additions of rules 5.
+pub fn rules_5() -> Result<BTreeSet<String>> {
+    let mut lines = rules_4()?;
+    lines.extend([
+        tag::<hosting::DefinedBy>("DefinedBy"),
+        tag::<lan::LanAddress>("LanAddress"),
+        tag::<early::Early>("Early"),
+        tag::<early::ResumedEarly>("ResumedEarly"),
+        tag::<returns::WantedBack>("WantedBack"),
+        tag::<returns::Returning>("Returning"),
+        tag::<options::RunTimeout>("RunTimeout"),
+        tag::<options::BackupCalendar>("BackupCalendar"),
+        tag::<machine::MachineTraits>("MachineTraits"),
+        tag::<site::OfferedNeeds>("OfferedNeeds"),
+    ]);
     Ok(lines)
 }
 

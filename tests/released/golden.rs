@@ -5,7 +5,7 @@ use std::fs;
 use anyhow::{Result, ensure};
 use serde_json::json;
 
-use crate::{Release, V1, V2, V3, V4, describe, ensure_kept, sample, types};
+use crate::{Release, V1, V2, V3, V4, V5, describe, ensure_kept, sample, types};
 
 for_each_release! {
     released_values_decode_to_the_same_meaning_and_encode_to_the_same_bytes
@@ -36,6 +36,11 @@ fn tags_parameters_and_ids_of_rules_3_are_the_released_ones() -> Result<()> {
 #[test]
 fn tags_parameters_and_ids_of_rules_4_are_the_released_ones() -> Result<()> {
     ensure_kept("v4/derived.txt", &V4.lines("derived.txt")?, &describe::rules_4()?)
+}
+
+#[test]
+fn tags_parameters_and_ids_of_rules_5_are_the_released_ones() -> Result<()> {
+    ensure_kept("v5/derived.txt", &V5.lines("derived.txt")?, &describe::rules_5()?)
 }
 
 /// Compressed batches, prefetched pages and the images that travel beside CRIU's own.

@@ -8,7 +8,7 @@ use clap::CommandFactory;
 use godwit_tests::artifacts;
 use serde_json::Value;
 
-use crate::{Release, V2, V3, V4, describe, ensure_kept};
+use crate::{Release, V2, V3, V4, V5, describe, ensure_kept};
 
 for_each_release! {
     every_released_command_and_flag_exists
@@ -31,7 +31,7 @@ fn every_released_command_and_flag_exists(release: Release) -> Result<()> {
 #[test]
 fn every_released_flag_of_the_client_exists() -> Result<()> {
     let today = describe::client_commands(&artifacts::godwit()?.with_file_name("godwit-client"))?;
-    [V2, V3, V4]
+    [V2, V3, V4, V5]
         .into_iter()
         .try_for_each(|one| ensure_kept("godwit-client", &one.lines("client-commands.txt")?, &today))
 }
@@ -53,7 +53,7 @@ fn every_released_setting_is_accepted_in_the_file_and_read_from_its_variable(rel
 fn every_released_setting_keeps_its_default() -> Result<()> {
     let example = artifacts::run(Command::new(artifacts::godwit()?).args(["config", "--example"]))?;
     let today = example.lines().filter_map(|line| line.strip_prefix("# ")).map(str::to_owned).collect();
-    [V2, V3, V4].into_iter().try_for_each(|one| ensure_kept("settings", &one.lines("settings.toml")?, &today))
+    [V2, V3, V4, V5].into_iter().try_for_each(|one| ensure_kept("settings", &one.lines("settings.toml")?, &today))
 }
 
 /// Checks today's OpenAPI document against the released one.

@@ -24,7 +24,7 @@ use nix::unistd::Pid;
 use serde_json::{Value, json};
 
 use crate::running::check_output;
-use crate::{Release, V2, V3, V4, ensure_kept, ensure_same};
+use crate::{Release, V2, V3, V4, V5, ensure_kept, ensure_same};
 
 /// The content of each site's `longest-lease`. The mesh's parameter is back at its default.
 const LONGEST_LEASE_MS: u64 = 20_000;
@@ -42,6 +42,11 @@ fn a_mesh_of_the_third_release_also_keeps_its_groups_revisions_and_claims() -> R
 #[test]
 fn a_mesh_of_the_fourth_release_keeps_the_stores_of_earlier_releases() -> Result<()> {
     check_mesh(V4)
+}
+
+#[test]
+fn a_mesh_of_the_fifth_release_keeps_the_stores_of_earlier_releases() -> Result<()> {
+    check_mesh(V5)
 }
 
 /// Three sites with the released disks. No daemon runs yet.

@@ -10,6 +10,7 @@ macro_rules! for_each_release {
         for_each_release!(@ v2 V2 $($check)*);
         for_each_release!(@ v3 V3 $($check)*);
         for_each_release!(@ v4 V4 $($check)*);
+        for_each_release!(@ v5 V5 $($check)*);
     };
     (@ $module:ident $release:ident $($check:ident)*) => {
         mod $module {
@@ -56,6 +57,8 @@ const V2: Release = Release("v2");
 const V3: Release = Release("v3");
 /// Commit 5fa9fb9b.
 const V4: Release = Release("v4");
+/// Commit 6dc1ea47.
+const V5: Release = Release("v5");
 
 impl Release {
     fn path(self, name: &str) -> PathBuf {

@@ -11,7 +11,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::sample::unhex;
-use crate::{Release, V3, V4, ensure_same};
+use crate::{Release, V3, V4, V5, ensure_same};
 
 /// One test of the release's ledger, as its test mesh saw it. Bytes are in hexadecimal.
 #[derive(Deserialize)]
@@ -37,6 +37,11 @@ fn rules_3_accept_and_refuse_what_they_did_in_the_release() -> Result<()> {
 #[test]
 fn rules_4_accept_and_refuse_what_they_did_in_the_release() -> Result<()> {
     check_scenarios(V4)
+}
+
+#[test]
+fn rules_5_accept_and_refuse_what_they_did_in_the_release() -> Result<()> {
+    check_scenarios(V5)
 }
 
 fn check_scenarios(release: Release) -> Result<()> {

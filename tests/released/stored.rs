@@ -20,7 +20,7 @@ use godwit_protocol::{Hash, RecordId, decode, encode};
 use godwit_tests::artifacts;
 use serde_json::{Value, from_value, json};
 
-use crate::{Release, V3, V4, describe, ensure_same};
+use crate::{Release, V3, V4, V5, describe, ensure_same};
 
 for_each_release! {
     the_ledger_opens_with_the_released_state_events_and_index
@@ -101,7 +101,7 @@ fn the_blocks_replay_from_genesis_to_the_released_events_snapshot_and_state(rele
 
 #[test]
 fn the_released_excerpt_is_proved_and_made_the_same() -> Result<()> {
-    for release in [V3, V4] {
+    for release in [V3, V4, V5] {
         let (site, released) = (release.copy("site")?, release.bytes("files/excerpt.bin")?);
         let (_, state) = Disk::open(&site.path().join("data/ledger"), &genesis(release)?)?;
         ensure!(decode::<Excerpt>(&released)?.is_of(state.root()), "the excerpt is not of the state");

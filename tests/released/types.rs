@@ -3,13 +3,13 @@
 use anyhow::{Result, bail};
 use godwit::{api, chunks, options, runtime};
 use godwit_ledger::{attested, block, bundle, genesis, pending, record, replica, state, store};
-use godwit_protocol::handoff::files;
+use godwit_protocol::handoff::{early, files};
 use godwit_protocol::policy::{deadline, facts, reliable, reservation, track_record};
 use godwit_protocol::record::{amendment, client, quorum_recovery, register, revision, trust, user};
 use godwit_protocol::{
     Event, Message, abort, actor, application, availability, bid, capacity, cluster, constraints, container, device,
-    fleet, group, handoff, manifest, membership, neighbourhood, offer, operator, parameters, profile, protection,
-    report, seats, site, sleep, vehicle, version, vote, word, yield_,
+    fleet, group, handoff, hosting, lan, machine, manifest, membership, neighbourhood, offer, operator, parameters, profile, protection,
+    report, returns, seats, site, sleep, vehicle, version, vote, word, yield_,
 };
 
 use crate::sample::Sample;
@@ -158,6 +158,18 @@ pub fn check(sample: &Sample) -> Result<()> {
         "sleep::Phase" => sample.json::<sleep::Phase>(),
         "PendingChanges" => sample.json::<pending::PendingChanges>(),
         "client::Event" => sample.json::<godwit_client::events::Event>(),
+        // Since 6dc1ea47.
+        "Signed<Agreements>" => sample.signed::<hosting::Agreements>(),
+        "DefinedBy" => sample.binary::<hosting::DefinedBy>(),
+        "LanAddress" => sample.binary::<lan::LanAddress>(),
+        "Early" => sample.binary::<early::Early>(),
+        "ResumedEarly" => sample.binary::<early::ResumedEarly>(),
+        "WantedBack" => sample.binary::<returns::WantedBack>(),
+        "Returning" => sample.binary::<returns::Returning>(),
+        "RunTimeout" => sample.binary::<options::RunTimeout>(),
+        "BackupCalendar" => sample.binary::<options::BackupCalendar>(),
+        "MachineTraits" => sample.binary::<machine::MachineTraits>(),
+        "OfferedNeeds" => sample.binary::<site::OfferedNeeds>(),
         _ => bail!("no check for this type"),
     }
 }

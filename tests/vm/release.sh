@@ -3,8 +3,8 @@
 
 RELEASE_URL=http://192.0.2.254:8000
 
-# Version 0.3.0.
-LAST_RELEASE=5fa9fb9b
+# Version 0.4.0.
+LAST_RELEASE=6dc1ea47
 
 # The server ends with the guests' network namespace.
 serve_release() {
@@ -75,11 +75,9 @@ install_last_release() {
   local old n
   old=$(last_release_package)
   serve_release
-  # Only that release depends on it.
-  download "$image/root" libnet libnet1 >>"$image/log" 2>&1 || die "downloading libnet1: $(tail -n 5 "$image/log")"
   both install_dependencies
   for n in 1 2; do
-    on "$n" 'cat >old.deb; dpkg --install debs/libnet/libnet1_*.deb old.deb; systemctl restart systemd-networkd' <"$old" >"$logs/g$n.old" 2>&1 ||
+    on "$n" 'cat >old.deb; dpkg --install old.deb; systemctl restart systemd-networkd' <"$old" >"$logs/g$n.old" 2>&1 ||
       die "installing the last release in g$n: $(tail -n 5 "$logs/g$n.old")"
   done
 }

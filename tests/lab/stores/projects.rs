@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use super::{IDLE, add_sftp_store, add_store, await_backup, godwit, import_busybox, inside, refused, serve_sftp, text};
 use crate::alone::says;
-use crate::upgrade::{LAST_RELEASE, install_release, install_this_release};
+use crate::upgrade::{FOURTH_RELEASE, install_release, install_this_release};
 
 /// `db` and the job `dump` are a group. `proxy` exits unless `api` answers, and is restored before it.
 const SHOP: &str = r"
@@ -227,7 +227,7 @@ fn a_command_in_a_container_waits_for_the_freeze_of_a_backup() -> Result<()> {
 fn the_backups_of_the_last_release_are_restored_and_verified() -> Result<()> {
     let lab = Lab::up(1, &[])?;
     let node = Node::in_lab(&lab.site(1));
-    install_release(std::slice::from_ref(&node), LAST_RELEASE)?;
+    install_release(std::slice::from_ref(&node), FOURTH_RELEASE)?;
     let mesh = Mesh::up(node, &Settings::default())?;
     let node = mesh.node(1);
     says(node, "godwit --version; ! godwit backup verify --help", "0.3.0")?;
@@ -257,7 +257,7 @@ fn the_backups_of_the_last_release_are_restored_and_verified() -> Result<()> {
 fn a_site_of_the_last_release_makes_no_plain_container_of_an_empty_slots_backup() -> Result<()> {
     let (lab, settings) = (Lab::up(2, &[])?, Settings::default());
     let nodes = [1, 2].map(|number| Node::in_lab(&lab.site(number)));
-    install_release(&nodes, LAST_RELEASE)?;
+    install_release(&nodes, FOURTH_RELEASE)?;
     let [node, released] = nodes;
     let mut mesh = Mesh::up(node.clone(), &settings)?;
     mesh.join(released, &[], &settings)?;

@@ -1,17 +1,29 @@
-//! Today's program uses the stores that the fourth release added. No check here waits for a lease or a takeover.
+//! Today's program uses the stores that the fourth and fifth releases added. No check here waits for a lease or a takeover.
 
 use anyhow::{Context, Result, ensure};
 use godwit_tests::artifacts::{self, run};
 use godwit_tests::wait::LONG;
-use godwit_tests::{Lab, Mesh};
+use godwit_tests::{Lab, Mesh, Node};
 use serde_json::{Value, json};
 
 use super::{can_resume, check_lists, check_restore, notes, released_notes, restore_mesh, runs_anew, start};
-use crate::{V4, ensure_same};
+use crate::{Release, V4, V5, ensure_same};
 
 #[test]
 fn a_mesh_keeps_its_pending_changes_fleets_jobs_sleepers_backups_and_log_of_actions() -> Result<()> {
-    let (released, (lab, mesh)) = (V4.json("lab/lab.json")?, restore_mesh(V4)?);
+    check_stores(V5)
+}
+
+#[test]
+fn a_mesh_of_the_fourth_release_does_so_too() -> Result<()> {
+    check_stores(V4)
+}
+
+fn check_stores(release: Release) -> Result<()> {
+    let (released, (lab, mesh)) = (release.json("lab/lab.json")?, restore_mesh(release)?);
+    if release == V5 {
+        outlast_the_written_expiry(mesh.node(3))?;
+    }
     start(&mesh)?;
     let check = || {
         // The later checks add to the log of actions.
@@ -21,7 +33,10 @@ fn a_mesh_keeps_its_pending_changes_fleets_jobs_sleepers_backups_and_log_of_acti
         check_restore(&mesh, &released, &["backup", "restore", "saved"])?;
         check_client_token(&lab, &released)?;
         check_fleet(&mesh)?;
-        check_exported_log(&mesh)?;
+        check_exported_log(release, &mesh)?;
+        if release == V5 {
+            check_set_aside(&mesh, &released)?;
+        }
         // A site submits a pending removal only a record's lifetime after its start, so this check comes last.
         check_pending_changes(&mesh, &released)
     };
@@ -89,9 +104,33 @@ fn check_fleet(mesh: &Mesh) -> Result<()> {
 }
 
 /// The released export of s1's log of actions verifies against the heads in the ledger.
-fn check_exported_log(mesh: &Mesh) -> Result<()> {
-    mesh.node(1).put("/tmp/actions.log", &V4.bytes("lab/actions.log")?)?;
+fn check_exported_log(release: Release, mesh: &Mesh) -> Result<()> {
+    mesh.node(1).put("/tmp/actions.log", &release.bytes("lab/actions.log")?)?;
     let report = mesh.node(1).show(&["audit", "--live", "--log", "/tmp/actions.log"])?;
     ensure!(report.contains("ana"), "the audit does not list ana's login:\n{report}");
+    Ok(())
+}
+
+/// `up` and `join` of the fifth release wrote `set_aside_keep_s` of 14 days. Makes the site's set-aside data older than that.
+fn outlast_the_written_expiry(node: &Node) -> Result<()> {
+    let file = format!("{}/set-aside.json", node.data());
+    let mut book: Value = serde_json::from_str(&node.site().shell(&format!("cat {file}"))?)?;
+    for entry in book["entries"].as_object_mut().context("the entries")?.values_mut() {
+        entry["age"]["secs"] = json!(15 * 86_400);
+    }
+    node.put(&file, book.to_string().as_bytes())
+}
+
+/// A restore has set the files of `restored` aside at s1, and a takeover those of `ousted` at s3. Both stay, and are whole.
+fn check_set_aside(mesh: &Mesh, released: &Value) -> Result<()> {
+    for (site, name) in [("s1", "restored"), ("s3", "ousted")] {
+        let (node, id) = (mesh.named(site)?, released["aside"][site]["items"][0]["id"].as_str().context("an item")?);
+        let listed: Value = node.ask(&["aside", "list"])?;
+        let item = listed["items"].as_array().and_then(|items| items.iter().find(|item| item["id"] == id));
+        ensure!(item.is_some_and(|item| item["collected_in_ms"].is_null()), "{id} is gone or due: {listed}");
+        node.say(&["aside", "fetch", id, "-o", "/tmp/aside.tar.gz"])?;
+        let files = node.site().shell("tar -xzOf /tmp/aside.tar.gz")?;
+        ensure!(released_notes(released, name)[1..3].iter().all(|note| files.contains(note)), "{id} holds {files}");
+    }
     Ok(())
 }
