@@ -27,8 +27,8 @@ use godwit_protocol::parameters::{DEFINITIONS, Definition};
 use godwit_protocol::policy::{facts, reliable, reservation};
 use godwit_protocol::record::{abort, client, quorum_recovery, register};
 use godwit_protocol::{
-    Hash, OfferId, RecordId, actor, application, availability, cluster, constraints, device, fleet, group, hosting, lan, machine,
-    neighbourhood, profile, protection, returns, seats, site, vehicle, version,
+    Hash, OfferId, RecordId, actor, application, availability, cluster, constraints, device, fleet, group, hosting,
+    lan, machine, neighbourhood, profile, protection, returns, seats, site, vehicle, version,
 };
 use godwit_tests::artifacts;
 use serde_json::{Value, from_value, json};

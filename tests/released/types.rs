@@ -8,8 +8,8 @@ use godwit_protocol::policy::{deadline, facts, reliable, reservation, track_reco
 use godwit_protocol::record::{amendment, client, quorum_recovery, register, revision, trust, user};
 use godwit_protocol::{
     Event, Message, abort, actor, application, availability, bid, capacity, cluster, constraints, container, device,
-    fleet, group, handoff, hosting, lan, machine, manifest, membership, neighbourhood, offer, operator, parameters, profile, protection,
-    report, returns, seats, site, sleep, vehicle, version, vote, word, yield_,
+    fleet, group, handoff, hosting, lan, machine, manifest, membership, neighbourhood, offer, operator, parameters,
+    profile, protection, report, returns, seats, site, sleep, vehicle, version, vote, word, yield_,
 };
 
 use crate::sample::Sample;
