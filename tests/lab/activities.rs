@@ -22,13 +22,13 @@ fn a_start_first_update_keeps_other_commands_and_a_drain_away() -> Result<()> {
     let endless = "--health-cmd false --health-start-period 10m --timeout 10m";
     says(&mesh, &format!("godwit update web --update-order start-first {endless} >update.log 2>&1 &"), "")?;
     until_it_says(&mesh, "godwit ps", "web-next")?;
-    for command in ["migrate web", "sleep web", "rm --force web", "restart web", "update web -e A=b"] {
+    for command in ["migrate web --no-wait", "sleep web", "rm --force web", "restart web", "update web -e A=b"] {
         says(&mesh, &format!("! godwit {command}"), "web is being updated start-first")?;
     }
     says(&mesh, "godwit ps", "web is being updated start-first")?;
 
     // The other container's move shows that the drain has looked at both.
-    says(&mesh, &format!("godwit deploy --name other --stateless {WORKLOAD}; godwit drain"), "")?;
+    says(&mesh, &format!("godwit deploy --name other --stateless {WORKLOAD}; godwit drain --no-wait"), "")?;
     let has_left = |name| {
         mesh.until("the drain moves the container", LONG, |mesh| {
             ensure!(mesh.node(1).container(name)?.owner_name == "s2");

@@ -60,13 +60,10 @@ fn a_deadline_on_a_slow_link_moves_the_small_containers_and_a_power_cut_harms_no
     let small = [deploy(Load::new("one", 2))?, deploy(Load::new("two", 4).with("--mode", "post-copy"))?];
     let before = [small[0].remember()?, small[1].remember()?];
 
-    reports(
-        other,
-        &["s1", "--deadline", "20s", "--wait"],
-        OUTCOMES,
-        "cache=restarted large=stopped one=moved two=moved",
-    )
-    .map_err(|why| mesh.explained(why))?;
+    let refusal = other.say(&["drain", "s1", "--deadline", "20s"]).err().context("a stop counts as a success")?;
+    ensure!(format!("{refusal:#}").contains("have left: large was stopped;"), "{refusal:#}");
+    reports(other, &["s1", "--status"], OUTCOMES, "cache=restarted large=stopped one=moved two=moved")
+        .map_err(|why| mesh.explained(why))?;
     println!("{}", leaving.show(&["drain", "--status"])?);
     ensure!(inspect::containers(leaving.site(), "running")?.is_empty());
     leaving.power_off()?;
@@ -88,7 +85,7 @@ fn a_container_that_cannot_move_sleeps_or_stops_until_the_drain_ends() -> Result
         mesh.deploy(node, node, &Load { deaf: true, ..Load::new("lone", 4).with("--stop-timeout", "1800") })?;
     let before = workload.remember()?;
     for (flags, expected) in [(&["--comes-back"][..], "lone=asleep"), (&[], "lone=stopped")] {
-        node.say(&[&["drain", "--deadline", "1s"], flags].concat())?;
+        node.say(&[&["drain", "--deadline", "1s", "--no-wait"], flags].concat())?;
         mesh.until("it has its fallback", LONG, |_| reports(node, &["--status"], OUTCOMES, expected))?;
         node.stop().and_then(|()| node.start())?;
         mesh.until("a start is refused", LONG, |_| {
@@ -110,9 +107,9 @@ fn a_container_that_cannot_move_sleeps_or_stops_until_the_drain_ends() -> Result
 fn a_protected_container_without_a_standby_gets_the_fallback() -> Result<()> {
     let mesh = three_sites()?;
     let node = mesh.node(1);
-    mesh.others(node).iter().try_for_each(|other| other.say(&["drain"]).map(drop))?;
+    mesh.others(node).iter().try_for_each(|other| other.say(&["drain", "--no-wait"]).map(drop))?;
     mesh.deploy(node, node, &Load::new("db", 2).with("--on-site-loss", "resume"))?;
-    node.say(&["drain", "--deadline", "1s"])?;
+    node.say(&["drain", "--deadline", "1s", "--no-wait"])?;
     mesh.until("it is stopped", LONG, |_| reports(node, &["--status"], OUTCOMES, "db=stopped"))
 }
 

@@ -176,7 +176,7 @@ fn a_mesh_of_older_rules_refuses_moves_of_files_without_an_auction() -> Result<(
         sites.says(&format!("! godwit {command}"), "godwit upgrade")?;
     }
     ensure!(sites.0.node(1).offers()?.is_empty());
-    sites.says("godwit drain", "")?;
+    sites.says("godwit drain --no-wait", "")?;
     sites.shows("godwit offers", "cannot move its volume web")?;
     sites.shows("shown idle; at web 'cat /d/runs'; shown web", "s1 stopped 3 up s1 running")
 }
@@ -246,7 +246,7 @@ fn survives(runs: bool, steps: &[(&str, Side, Moment)], fault: fn(&Node) -> Resu
             source.say(&["stop", "db"])?;
         }
         let events = mesh.events(node(seen_by))?;
-        let Offered { offer } = source.ask(&["migrate", "db", "--restart", "--to", &target.name])?;
+        let Offered { offer } = source.ask(&["migrate", "db", "--restart", "--to", &target.name, "--no-wait"])?;
         events.until(moment, LONG).map_err(|why| mesh.explained(why))?;
         fault(node(victim))?;
         eprintln!("{victim:?} {} at {step}: {}", node(victim).name, mesh.ended(mesh.node(1), &offer)?.state);

@@ -56,26 +56,26 @@ fn a_release_spares_the_last_healthy_replica_and_takes_sick_ones_first() -> Resu
 fn drains_restart_one_replica_at_a_time_and_the_last_only_for_a_deadline() -> Result<()> {
     let mesh = mesh_of(3)?;
     let says = |script: &str, expected: &str| says(&mesh, script, expected);
-    says(&format!("godwit drain s1; {WEB}; godwit drain s1 --off"), "2 of 2 ready")?;
+    says(&format!("godwit drain s1 --no-wait; {WEB}; godwit drain s1 --off"), "2 of 2 ready")?;
     says("godwit drain s2 --wait & godwit drain s3 --wait; wait $!", "")?;
     says("godwit log -n 256 | grep -oE '  (receipt|done)  '", "receipt done receipt done")?;
     slots_are(&mesh, ["ready"; 2])?;
 
     says("godwit stop web-2", "")?;
     slots_are(&mesh, ["ready", "stopped"])?;
-    says("godwit drain s2 --off; godwit drain s1", "")?;
+    says("godwit drain s2 --off; godwit drain s1 --no-wait", "")?;
     let why = "web waits, because its move restarts it, and no other replica is healthy";
     mesh.until("the drain says why it waits", LONG, |_| says("! godwit drain --wait --timeout 8s", why))?;
     says("godwit drain --status", why)?;
     says("godwit drain --deadline 60s --wait", "web moved to s2 with a restart")?;
     let last = slots_are(&mesh, ["ready", "stopped"])?.remove(0).container.context("no member")?;
-    says(&format!("godwit drain s1 --off; godwit drain s2; godwit migrate --restart --wait {last}"), "s1")
+    says(&format!("godwit drain s1 --off; godwit drain s2 --no-wait; godwit migrate --restart --wait {last}"), "s1")
 }
 
 #[test]
 fn a_release_waits_for_the_replica_of_a_silent_site() -> Result<()> {
     let mesh = mesh_of(3)?;
-    says(&mesh, &format!("godwit drain s1; {WEB}"), "2 of 2 ready")?;
+    says(&mesh, &format!("godwit drain s1 --no-wait; {WEB}"), "2 of 2 ready")?;
     let slots = slots_are(&mesh, ["ready"; 2])?;
     let lost = mesh.named(slots[1].site_name.as_deref().context("no site")?)?.site();
     lost.lab().cut_off(lost)?;

@@ -169,7 +169,7 @@ fn a_blocked_leave_says_why_and_ends_when_its_drain_is_turned_off() -> Result<()
     let mesh = Mesh::in_lab(2, &["--no-engine"], &Settings::usual().with("engine", "runc"))?;
     let site = mesh.node(2);
     mesh.deploy(site, site, &Load::new("stuck", 4))?;
-    mesh.node(1).say(&["drain"])?;
+    mesh.node(1).say(&["drain", "--no-wait"])?;
     let left = std::thread::scope(|scope| {
         let leave = scope.spawn(|| site.show(&["--config", &site.config(), "leave", "--timeout", "2m"]));
         mesh.until("`leave` has seen an offer fail", LONG, |_| {

@@ -147,7 +147,7 @@ fn survives(kills: impl IntoIterator<Item = (Victim, (&'static str, Side, Moment
     workload.acknowledge(1)?;
     let before = workload.remember()?;
     // The fourth site is the clients' way in and the witness: it never bids, so that it is nobody's victim.
-    mesh.node(4).say(&["drain"])?;
+    mesh.node(4).say(&["drain", "--no-wait"])?;
     for (victim, step) in kills {
         let what = format!("{victim:?} killed at {}", step.0);
         eprintln!("{what}");

@@ -97,7 +97,7 @@ fn what_is_being_stopped_does_not_go_on_elsewhere(mesh: &Mesh) -> Result<()> {
         let stop = scope.spawn(|| source.say(&["stop", "deaf"]));
         let heard = mesh.until("its site has heard that", LONG, |_| source.site().shell(&mark));
         // Its engine waits for ten seconds before it kills it. This may be refused.
-        let _ = source.say(&["migrate", "deaf"]);
+        let _ = source.say(&["migrate", "deaf", "--no-wait"]);
         (stop.join(), heard)
     });
     heard?;

@@ -189,7 +189,7 @@ pub fn a_drained_site_is_empty_and_takes_nothing_until_that_ends(mesh: &Mesh) ->
     let (container, workload) = mesh.deploy(drained, gateway, &Load::new("guest", 8))?;
     let before = workload.remember()?;
 
-    drained.say(&["drain"])?;
+    drained.say(&["drain", "--no-wait"])?;
     let offer = mesh.handed_over(drained, &container.container)?;
     ensure!(offer.state == "done" && offer.why == "drain", "{offer:?}\n{}", mesh.explain());
     let host = mesh.named(&mesh.one_copy("guest")?.owner_name)?;
@@ -280,19 +280,19 @@ pub fn a_container_moves_to_the_named_site_or_not_at_all(mesh: &Mesh) -> Result<
         let text = s1.show(&["migrate", "aimed", flag, "s1", "--wait"])?;
         ensure!(text == "aimed is at s1 already\n", "{text}");
     }
-    s3.say(&["drain"])?;
-    let text = refusal(s1, &["migrate", "aimed", "--to", "s3", "--wait"])?;
+    s3.say(&["drain", "--no-wait"])?;
+    let text = refusal(s1, &["migrate", "aimed", "--to", "s3"])?;
     ensure!(text.contains("s3 has declined: it is being drained"), "{text}");
     s3.say(&["drain", "--off"])?;
     is_at("s1", 1)?;
 
     // The site that it has just left still deletes its copy.
     for (epoch, (flag, site)) in (2..).zip([("--to", "s2"), ("--prefer", "s1"), ("--to", "s2"), ("--to", "s1")]) {
-        s1.say(&["migrate", "aimed", flag, site, "--wait"])?;
+        s1.say(&["migrate", "aimed", flag, site])?;
         is_at(site, epoch).map_err(|why| mesh.explained(why))?;
     }
     // The second command finds the first one's offer open.
-    s1.say(&["migrate", "aimed", "--to", "s2"])?;
+    s1.say(&["migrate", "aimed", "--to", "s2", "--no-wait"])?;
     s1.say(&["migrate", "aimed", "--to", "s3", "--wait"])?;
     is_at("s3", 7)?;
     mesh.one_copy("aimed")?;

@@ -38,7 +38,7 @@ fn under_eco_a_light_site_empties_itself_sleeps_and_is_woken_by_an_offer() -> Re
         Ok(())
     })?;
 
-    validator.say(&["drain"])?;
+    validator.say(&["drain", "--no-wait"])?;
     arrives(&mesh, "drain", "s2")?;
     ensure!(
         light.site().shell("cat /tmp/power")? == "sleep\nwake\n" && !validator.show(&["sites"])?.contains("asleep")

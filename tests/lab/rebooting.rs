@@ -109,7 +109,7 @@ fn all_sites_reboot_in_turn_and_lose_no_memory_message_or_connection() -> Result
     // The asking site goes first. Clients of the replicas enter at a site that is up.
     let reboots = |node: &Node| shuts_down(&mesh, node).and_then(|()| node.power_on());
     let first = under_load(&[s3], || {
-        says(&mesh, "godwit reboot; godwit reboot --all", "s3 waits for its turn")?;
+        says(&mesh, "godwit reboot --no-wait; godwit reboot --all --no-wait", "s3 waits for its turn")?;
         [s1, s2].into_iter().try_for_each(reboots)
     })?;
     let last = under_load(&[s1], || {
@@ -134,13 +134,13 @@ fn all_sites_reboot_in_turn_and_lose_no_memory_message_or_connection() -> Result
 fn reboots_stop_at_a_site_that_cannot_reboot_or_does_not_come_back() -> Result<()> {
     let mesh = mesh_of(2, &Settings::default())?;
     let (s1, s2, says) = (mesh.node(1), mesh.node(2), |script: &str, expected: &str| says(&mesh, script, expected));
-    says("godwit reboot --all --if-needed --wait", "s2 needs no reboot s1 needs no reboot")?;
-    says("! godwit reboot --all --wait", "s2 has stopped the reboots: it does not run as systemd's")?;
+    says("godwit reboot --all --if-needed", "s2 needs no reboot s1 needs no reboot")?;
+    says("! godwit reboot --all", "s2 has stopped the reboots: it does not run as systemd's")?;
 
     for node in &mesh.nodes {
         node.site().shell(&format!("touch /run/reboot-required; {SYSTEMCTL}"))?;
     }
-    says("godwit reboot --all --if-needed --timeout 20s", "the ledger pauses while s1 reboots")?;
+    says("godwit reboot --all --if-needed --timeout 20s --no-wait", "the ledger pauses while s1 reboots")?;
     shuts_down(&mesh, s2)?;
     says("! godwit reboot --status --wait", "it has not reported back in time s1 was not rebooted")?;
     says("! godwit reboot --if-needed", "has not come back healthy")?;
@@ -150,7 +150,7 @@ fn reboots_stop_at_a_site_that_cannot_reboot_or_does_not_come_back() -> Result<(
 
     load_image(s1.site())?;
     says(
-        "godwit deploy --pin --name cam godwit-workload:latest -- --memory-mb 4; godwit reboot",
+        "godwit deploy --pin --name cam godwit-workload:latest -- --memory-mb 4; godwit reboot --no-wait",
         "cam cannot leave s1",
     )?;
     shuts_down(&mesh, s1)?;
@@ -171,7 +171,7 @@ fn stateless_replicas_leave_one_at_a_time() -> Result<()> {
         ensure!(fleet.ready_at() == ["s1", "s1", "s2", "s2"], "{fleet:?}");
         Ok(())
     })?;
-    s1.say(&["reboot", "s2"])?;
+    s1.say(&["reboot", "s2", "--no-wait"])?;
     shuts_down(&mesh, s2)?;
     says(&mesh, "godwit log -n 256 | grep -oE '  (offer|done)  '", "offer done offer done")
 }
@@ -181,10 +181,10 @@ fn a_reboot_waits_until_another_site_accepts_its_containers() -> Result<()> {
     let mesh = mesh_of(2, &Settings::default())?;
     let (s1, s2) = (mesh.node(1), mesh.node(2));
     s2.site().shell(SYSTEMCTL)?;
-    s1.say(&["drain"])?;
+    s1.say(&["drain", "--no-wait"])?;
     let (_, workload) = mesh.deploy(s2, s1, &Load::new("db", 4))?;
     let before = workload.remember()?;
-    s1.say(&["reboot", "s2"])?;
+    s1.say(&["reboot", "s2", "--no-wait"])?;
     mesh.script_shows("", "godwit drain s2 --status", "db has not finished moving")?;
     s1.say(&["drain", "--off"])?;
     shuts_down(&mesh, s2)?;

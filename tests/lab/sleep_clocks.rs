@@ -99,7 +99,7 @@ fn a_sleeper_gets_its_stop_signal_before_a_move_with_a_restart() -> Result<()> {
         node.show(&["exec", NAME, "--", "sh", "-c", "touch /tmp/stops; cat /tmp/stops"])
     };
     mesh.sleeps_at(first, NAME)?;
-    first.say(&["drain"])?;
+    first.say(&["drain", "--no-wait"])?;
     let by_drain = stops_at(second)?;
 
     first.say(&["drain", "--off"])?;

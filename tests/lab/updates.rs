@@ -210,7 +210,7 @@ fn a_failed_or_cancelled_update_loses_nothing() -> Result<()> {
         let hang = || begin(&mesh, owner, "update web --image app:3 --timeout 10m", "the new revision has started");
         let mut update = hang()?;
         ensure!(owner.line("web")?["updating"] == true);
-        fails(home, "migrate web", "is being updated")?;
+        fails(home, "migrate web --no-wait", "is being updated")?;
         home.say(&words("stop web"))?;
         ensure!(!update.wait()?.success());
         home.say(&words("update web --image app:2"))?;

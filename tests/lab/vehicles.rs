@@ -124,7 +124,7 @@ fn turning_back_ends_the_offer_without_a_freeze(Scene { mesh, car, service }: &S
 fn a_waiting_offer_yields_to_an_operator(Scene { mesh, car, service }: &Scene) -> Result<()> {
     let (source, mut driver) = (mesh.node(1), service.drive(car, "bodo")?);
     approach_until_awarded(mesh, car)?;
-    let offered: Offered = source.ask(&["migrate", SERVICE, "--prefer", "s3"])?;
+    let offered: Offered = source.ask(&["migrate", SERVICE, "--prefer", "s3", "--no-wait"])?;
     car.head_for(0.0, CELL);
     let offer = mesh.ended(source, &offered.offer)?;
     ensure!(offer.state == "done" && offer.winner_name.as_deref() == Some("s3"), "{offer:?}");

@@ -75,7 +75,7 @@ fn a_volume_moves_whole_and_a_site_that_leaves_takes_none_with_it() -> Result<()
     ensure!(format!("{refusal:?}").contains("is at s2"), "{refusal:?}");
     says(s2, &format!("v=$(echo {}); mv $v $v~; ! godwit apply; mv $v~ $v", kept(s2, "shop_data")), "lacks its files")?;
 
-    says(s1, "godwit drain", "")?;
+    says(s1, "godwit drain --no-wait", "")?;
     says(s2, &format!("! {}", as_root(s2, "leave --timeout 2s")), "the only copy of the volumes shop_data")?;
     says(s1, "godwit drain --off", "")?;
     says(s2, &as_root(s2, "leave"), "has left")?;

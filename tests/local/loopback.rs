@@ -116,7 +116,7 @@ fn a_drain_outlives_a_restart_until_it_is_ended() -> Result<()> {
     let dir = artifacts::scratch("drain")?;
     let mesh = mesh(&dir, 1)?;
     let node = mesh.node(1);
-    for (wish, draining) in [(&["drain"][..], true), (&["drain", "--off"][..], false)] {
+    for (wish, draining) in [(&["drain", "--no-wait"][..], true), (&["drain", "--off"][..], false)] {
         node.say(wish)?;
         node.kill()?;
         node.start()?;

@@ -225,10 +225,9 @@ impl Mesh {
     /// # Errors
     /// When there is no offer.
     pub fn offer(&self, from: &Node, container: &str, prefer: Option<&str>) -> Result<Offer> {
-        let mut arguments = vec!["migrate", container];
-        arguments.extend(prefer.iter().flat_map(|site| ["--prefer", site]));
+        let (path, request) = (format!("/v1/containers/{container}/migrate"), serde_json::json!({ "prefer": prefer }));
         // Not while an earlier handoff of it is being closed.
-        let offered: Offered = self.until("the container can be offered", LONG, |_| from.ask(&arguments))?;
+        let offered: Offered = self.until("the container can be offered", LONG, |_| Ok(serde_json::from_value(from.post(&path, &request.to_string())?)?))?;
         self.until("the offer is in the ledger", LONG, |_| from.offer(&offered.offer))
     }
 

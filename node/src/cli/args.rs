@@ -40,7 +40,7 @@ Create a mesh:
 Run a container and migrate it:
   godwit deploy --memory 128m --cpus 0.5 redis:7
   godwit ps
-  godwit migrate redis --wait
+  godwit migrate redis
 
 `godwit COMMAND --help` shows examples of each command.";
 

@@ -15,11 +15,11 @@ const POLL: Duration = Duration::from_millis(500);
 pub const REMEDY: &str = "move them with `godwit volume move`, or fetch them with `godwit volume export` and delete them with `godwit volume rm`";
 
 /// Returns the volumes that are still at a site, which is this one by default, with their problems. It waits while any may yet
-/// move, and unless `outwaits_failures`, only until each has failed once.
+/// move.
 pub async fn remaining(
     api: &ApiClient,
     site: Option<&str>,
-    (wait, outwaits_failures): (Duration, bool),
+    wait: Duration,
     out: Out,
 ) -> Result<Option<String>, CliError> {
     let site = super::drain_report::site_name(api, site).await?;
@@ -37,7 +37,7 @@ pub async fn remaining(
             answer => answer?,
         };
         let texts: Vec<String> = left.iter().map(text).collect();
-        if left.iter().all(|one| one.must_stay || one.problem.is_some() && !outwaits_failures)
+        if left.iter().all(|one| one.must_stay)
             || begun.elapsed() >= wait
         {
             return Ok((!left.is_empty()).then(|| texts.join(", ")));

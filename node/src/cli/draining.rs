@@ -124,20 +124,12 @@ impl Remaining {
         self.pending().filter(|one| one.every_site && is_their_turn).map(|one| one.name.as_str()).collect()
     }
 
-    pub fn failed(&self) -> impl Iterator<Item = &OfferView> {
+    fn failed(&self) -> impl Iterator<Item = &OfferView> {
         self.offers.iter().filter(|offer| offer.state == OfferState::Ended)
     }
 
     pub fn is_done(&self) -> bool {
         self.pending().next().is_none()
-    }
-
-    /// Whether each pending container must stay or has a failed offer, not counting the `earlier` ones.
-    pub fn is_settled(&self, earlier: &[OfferId]) -> bool {
-        self.stopping().is_empty()
-            && self.movable().all(|one| {
-                self.failed().any(|offer| offer.container == one.leader() && !earlier.contains(&offer.offer))
-            })
     }
 
     pub fn text(&self) -> String {
@@ -295,14 +287,6 @@ mod tests {
         assert!(left.text().ends_with("accepts nothing; still at the site: cam (stopped), redis (stopped)\n"));
         left.offers = vec![offer(OfferState::Received)];
         assert!(left.text().contains("not done yet: cam (stopped)\n"), "its source has pages that it lacks");
-    }
-
-    #[test]
-    fn a_terminal_waits_until_each_container_has_moved_or_failed_anew() {
-        assert!(Remaining::default().is_settled(&[]));
-        assert!(!cam(OfferState::Awarded).is_settled(&[]));
-        assert!(cam(OfferState::Ended).is_settled(&[]));
-        assert!(!cam(OfferState::Ended).is_settled(&[offer(OfferState::Ended).offer]));
     }
 
     #[test]

@@ -305,6 +305,7 @@ async fn commands_reach_the_site() {
         "logs cam --tail 1",
         "offers",
         "migrate cam",
+        "migrate cam --no-wait",
         "migrate cam --wait",
         "drain --no-wait",
         "drain --off",
@@ -378,12 +379,11 @@ fn what_would_let_a_container_go_is_told_unless_it_went_later() {
 }
 
 #[tokio::test]
-async fn only_drain_with_wait_fails_while_containers_remain() {
+async fn a_drain_fails_while_containers_remain() {
     let site = fake_site().await;
-    typed(&site, "drain --json").await.unwrap();
-    typed(&site, "drain --timeout 1s").await.unwrap();
+    typed(&site, "drain --no-wait --json").await.unwrap();
     typed(&site, "drain faro --wait").await.unwrap();
-    let late = typed(&site, "drain --wait --timeout 1s").await.unwrap_err().text(false);
+    let late = typed(&site, "drain --timeout 1s").await.unwrap_err().text(false);
     assert!(late.contains("not empty yet"), "{late}");
 }
 

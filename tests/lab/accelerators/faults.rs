@@ -52,7 +52,7 @@ fn after_move_runs_wherever_the_container_goes_on_after_a_kill_at_any_step() -> 
             sites.status("worker", &status)?;
         }
         sites.says(&format!("godwit exec worker -- sh -c ': >/{mark}'"), "")?;
-        let Offered { offer } = sites.0.until("it is offered", LONG, |_| source.ask(&["migrate", "worker"]))?;
+        let Offered { offer } = sites.0.until("it is offered", LONG, |_| source.ask(&["migrate", "worker", "--no-wait"]))?;
         sites.0.until("the hook hangs", LONG, |_| node.site().shell("pgrep -fx 'sleep 99'"))?;
         node.kill().and_then(|()| node.start())?;
         sites.0.ended(source, &offer)?;
@@ -78,7 +78,7 @@ fn kill_at_each_step(sites: &Sites, name: &str, status: &str) -> Result<()> {
         mesh.until("the sites agree", LONG, |mesh| mesh.agree(&mesh.nodes))?;
         sites.shows("godwit sites | grep -c gpu=0", "2")?;
         let events = mesh.events(node(seen_by))?;
-        let Offered { offer } = source.ask(&["migrate", name, "--to", &target.name])?;
+        let Offered { offer } = source.ask(&["migrate", name, "--to", &target.name, "--no-wait"])?;
         events.until(moment, LONG).map_err(|why| mesh.explained(why))?;
         node(victim).kill().and_then(|()| node(victim).start())?;
         eprintln!("{victim:?} {} at {step}: {}", node(victim).name, mesh.ended(source, &offer)?.state);

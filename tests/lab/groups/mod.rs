@@ -118,7 +118,7 @@ fn a_group_runs_once_and_whole_if_either_site_dies_at_any_step() -> Result<()> {
     let settings = Settings::impatient().with("ready_timeout_ms", 20_000).with("guest_privileges", "shared-ipc");
     let mesh = Mesh::in_lab(4, &[], &settings)?;
     deploy_group(&mesh, &["--memory", "64m", "--cpus", "0.3"])?;
-    mesh.node(4).say(&["drain"])?;
+    mesh.node(4).say(&["drain", "--no-wait"])?;
     for step in STEPS.into_iter().rev() {
         for victim in [Victim::Target, Victim::Source] {
             let what = format!("{victim:?} killed at {}", step.0);

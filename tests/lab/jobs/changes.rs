@@ -108,7 +108,7 @@ fn a_run_is_repeated_after_a_drain_and_not_after_a_users_stop() -> Result<()> {
     let node = mesh.node(1);
     deploy(node, "sync", NEVER, RUN, &["--every-site"])?;
     node.say(&["start", "sync"])?;
-    node.say(&["drain"])?;
+    node.say(&["drain", "--no-wait"])?;
     let drained = until(&mesh, node, "sync-s1", |job| job.results() != ["running"])?;
     ensure!(drained.results() == ["interrupted"], "{drained:?}");
     node.say(&["drain", "--off"])?;

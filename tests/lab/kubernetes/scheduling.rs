@@ -92,7 +92,7 @@ fn worker(mesh: &Mesh, control_plane: &Node) -> Result<Value> {
 /// Asks for a move that the target must decline before the freeze. Returns the steps.
 fn declined(mesh: &Mesh, name: &str, target: &str, cause: &str) -> Result<String> {
     let home = mesh.node(2);
-    let offered: Value = home.ask(&["migrate", name, "--to", target])?;
+    let offered: Value = home.ask(&["migrate", name, "--to", target, "--no-wait"])?;
     let offer = mesh.ended(home, offered["offer"].as_str().context("no offer")?)?;
     let steps = home.show(&["timeline", &offer.offer])?;
     ensure!(offer.state == "ended" && steps.contains(cause) && !steps.contains("ready"), "{steps}");

@@ -37,9 +37,9 @@ pub fn a_constrained_container_never_reaches_the_other_operator(mesh: &Mesh) -> 
 
     // Only the other operator's site bids, and it wins the container without constraints.
     for number in [2, 3] {
-        mesh.node(number).say(&["drain"])?;
+        mesh.node(number).say(&["drain", "--no-wait"])?;
     }
-    home.say(&["drain"])?;
+    home.say(&["drain", "--no-wait"])?;
     let failed = mesh.until("one container has moved, and the other's offer has failed", LONG, |_| {
         ensure!(home.container("free")?.owner_name == "s4");
         let (offers, id) = (home.ask::<Vec<Value>>(&["offers"])?, home.line("secret")?["container"].take());
@@ -49,7 +49,7 @@ pub fn a_constrained_container_never_reaches_the_other_operator(mesh: &Mesh) -> 
     ensure!(explained.lines().any(|line| line.contains("s4") && line.contains("--operators")), "{explained}");
 
     mesh.node(2).say(&["drain", "--off"])?;
-    refuses(home, &["drain", "--wait"], "fixed (--pin)")?;
+    refuses(home, &["drain"], "fixed (--pin)")?;
     ensure!(home.container("secret")?.owner_name == "s2");
     let fixed = home.line("fixed")?["container"].take();
     ensure!(home.ask::<Vec<Value>>(&["offers"])?.iter().all(|offer| offer["container"] != fixed), "a futile offer");

@@ -43,7 +43,7 @@ fn checkpoints_go_on_and_a_standby_is_replaced_while_an_offer_is_open() -> Resul
     for _ in 0..2 {
         mesh.fresh_standby(owner, NAME)?;
     }
-    scene.standby.say(&["drain"])?;
+    scene.standby.say(&["drain", "--no-wait"])?;
     mesh.until("the next standby has a copy", LONG, |_| {
         let protection = owner.line(NAME)?["protection"].take();
         ensure!(protection["standby_name"] == successor.name.as_str(), "{protection}");
@@ -64,7 +64,7 @@ fn a_container_answers_while_its_first_copy_is_sent_during_an_offer() -> Result<
     target.throttle(THIN)?;
     successor.throttle(THIN)?;
     mesh.offer(owner, NAME, Some(&target.name))?;
-    scene.standby.say(&["drain"])?;
+    scene.standby.say(&["drain", "--no-wait"])?;
     mesh.until("the next standby receives memory", LONG, |_| {
         successor.site().shell("test $(du -sm /var/lib/godwit/standby | cut -f1) -gt 3")
     })?;
@@ -96,11 +96,11 @@ fn a_drained_standby_keeps_its_copy_and_takes_over_until_the_next_has_one() -> R
     candidates.iter().try_for_each(|node| node.throttle(THIN))?;
     let has_pack = |node: &Node| node.site().shell(&format!("find {} -name 'pack-*' -size +0 | grep .", node.data()));
 
-    scene.standby.say(&["drain"])?;
+    scene.standby.say(&["drain", "--no-wait"])?;
     mesh.until("the next standby receives a copy", LONG, |_| {
         has_pack(candidates[0]).or_else(|_| has_pack(candidates[1]))
     })?;
-    let (drain, ps) = (scene.standby.site().shell("godwit drain 2>&1")?, scene.owner.show(&["ps"])?);
+    let (drain, ps) = (scene.standby.site().shell("godwit drain --no-wait 2>&1")?, scene.owner.show(&["ps"])?);
     ensure!(drain.contains(&format!("only checkpoint of {NAME}")), "{drain}");
     ensure!(ps.contains(&format!("{} (", scene.standby.name)), "{ps}");
     scene.owner.power_off()?;
@@ -157,7 +157,7 @@ fn a_standby_that_was_down_keeps_the_files_of_a_site_that_was_given_up_and_remov
     let member = sites.iter().find(|site| site["role"] == "member").and_then(|site| site["name"].as_str());
     let owner = mesh.named(member.context("all five sites validate")?)?;
     // The first site has the operator key, so it must not become the standby.
-    mesh.node(1).say(&["drain"])?;
+    mesh.node(1).say(&["drain", "--no-wait"])?;
     mesh.until("all sites agree", LONG, |mesh| mesh.agree(&mesh.nodes))?;
     let (_, workload) = mesh.deploy(owner, owner, &small().with("--on-site-loss", "resume"))?;
     workload.acknowledge(COPIED)?;

@@ -44,7 +44,7 @@ fn act(step: &Step, site: &ChaosSite) -> Result<String> {
     match &step.action {
         Action::Move { to, pick } => return Ok(migrate(site, *to, *pick)),
         Action::Drain => {
-            let refusal = node.say(&["drain"]).err();
+            let refusal = node.say(&["drain", "--no-wait"]).err();
             hold();
             until("the drain to end", LONG, || node.say(&["drain", "--off"]).inspect_err(|_| thread::sleep(POLL)))?;
             return Ok(refusal.map(|why| format!("{why:#}")).unwrap_or_default());

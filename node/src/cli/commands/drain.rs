@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clap::Args;
-use godwit_api::view::{DependentConnections, DrainDeadline, DrainOutcome, Draining, SiteView};
+use godwit_api::view::{ContainerView, DependentConnections, DrainDeadline, DrainOutcome, DrainReport, DrainedContainer, Draining, SiteView};
 use godwit_project::client::ApiClient;
 use godwit_project::terminal::error::CliError;
 use godwit_project::terminal::input;
@@ -22,33 +22,32 @@ use crate::cli::offers::stayed;
 #[command(after_help = "\
 Examples:
   godwit drain
-  godwit drain faro --wait --timeout 30m
+  godwit drain faro --timeout 30m
   godwit drain --deadline 2m
   godwit drain --status
   godwit drain --off
 
-On a terminal the command waits until each container has moved or its offer has failed. With a pipe or `--json` it
-returns at once. Only with `--wait` does the exit code say whether the site is empty. The drain lasts until `--off`,
-also after Ctrl-C. A container that is still here loses its memory if the machine reboots.
+The command waits until the site is empty. Exit code 1 if a container or a volume is left, other than a container that was
+stopped before and cannot move. The drain lasts until `--off`, also after a failure or Ctrl-C.
 
 With `--deadline` each container moves with its memory if it can in time, or else with a restart if it allows that. The others
-are stopped before the deadline, and start again after `--off` or a boot.")]
+are stopped before the deadline, and start again after `--off` or a boot. The exit code is then 1.")]
 pub struct DrainArgs {
     /// Site name, id or unique id prefix [default: this site]
     pub site: Option<String>,
     /// Stop draining and accept containers again
     #[arg(long)]
     pub off: bool,
-    /// Wait until the containers have left, and none needs the site's checkpoints; fail after the timeout
+    /// Wait until the containers have left, and none needs the site's checkpoints, which is the default
     #[arg(long, short, conflicts_with_all = ["off", "no_wait"])]
     pub wait: bool,
-    /// Return at once, also on a terminal
+    /// Return once the drain has begun
     #[arg(long)]
     pub no_wait: bool,
     /// How long to wait
     #[arg(long, default_value = "10m", value_name = "TIME", value_parser = input::span)]
     pub timeout: Millis,
-    /// As `--wait`, and then wait until no connection passes through the site
+    /// Also wait until no connection passes through the site
     #[arg(long, conflicts_with_all = ["off", "no_wait"])]
     pub wait_connections: bool,
     /// The time until the machine goes away, such as 2m
@@ -60,17 +59,6 @@ pub struct DrainArgs {
     /// Only show the connections that depend on the site, and the outcomes of its last shutdown or deadline
     #[arg(long, conflicts_with_all = ["off", "wait", "no_wait", "wait_connections", "deadline", "timeout"])]
     pub status: bool,
-}
-
-impl DrainArgs {
-    /// Whether the exit code says if the site may go off.
-    const fn is_strict(&self) -> bool {
-        self.wait || self.wait_connections
-    }
-
-    fn waits(&self, out: Out) -> bool {
-        self.is_strict() || out.is_terminal() && !self.no_wait
-    }
 }
 
 /// The output of a drain without a deadline.
@@ -99,7 +87,7 @@ pub async fn drain(api: &ApiClient, args: &DrainArgs, out: Out) -> Result<(), Cl
 }
 
 async fn drain_until_empty(api: &ApiClient, args: &DrainArgs, out: Out) -> Result<(), CliError> {
-    let (site, begun, waits) = (args.site.as_deref(), Instant::now(), args.waits(out));
+    let (site, begun, waits) = (args.site.as_deref(), Instant::now(), !args.no_wait);
     let left = || Duration::from_millis(if waits { args.timeout.0 } else { 0 }).saturating_sub(begun.elapsed());
     let mut draining = request(api, site, true).await?;
     let leaving = draining.containers.clone();
@@ -123,7 +111,7 @@ async fn drain_until_empty(api: &ApiClient, args: &DrainArgs, out: Out) -> Resul
 }
 
 async fn drain_by(api: &ApiClient, args: &DrainArgs, within: Millis, out: Out) -> Result<(), CliError> {
-    let (site, waits) = (drain_report::site_name(api, args.site.as_deref()).await?, args.waits(out));
+    let (site, waits) = (drain_report::site_name(api, args.site.as_deref()).await?, !args.no_wait);
     let deadline = DrainDeadline { within_ms: within.0, comes_back: args.comes_back };
     let begun = Instant::now();
     let draining: Draining = api.post(&["v1", "sites", &site, "drain-deadline"], &deadline).await?;
@@ -137,29 +125,51 @@ async fn drain_by(api: &ApiClient, args: &DrainArgs, within: Millis, out: Out) -
     }
     one_way_notes(api, &draining.containers).await.iter().for_each(|note| out.remark(note));
     let has_data = !args.comes_back && keeps_data(api, args, wait(report.deadline_in_ms.unwrap_or(0)), out).await?;
-    let is_settled = report.outcomes.iter().all(|one| one.outcome != DrainOutcome::Pending);
-    judge(args, is_settled && !has_data, &report.connections)
+    if waits {
+        check_outcomes(api, &report, args.comes_back).await?;
+    }
+    judge(args, !has_data, &report.connections)
+}
+
+/// Fails if a drain with a deadline has left a container at the site. A machine that comes back may keep those that lose nothing.
+async fn check_outcomes(api: &ApiClient, report: &DrainReport, comes_back: bool) -> Result<(), CliError> {
+    let containers: Vec<ContainerView> = api.get(&["v1", "containers"], &[]).await?;
+    let is_left = |one: &&DrainedContainer| match one.outcome {
+        DrainOutcome::Moved | DrainOutcome::Restarted => false,
+        DrainOutcome::Pending | DrainOutcome::Stopped | DrainOutcome::Protected => true,
+        DrainOutcome::Asleep => !comes_back,
+        // The member of a fleet of every site belongs to this site.
+        DrainOutcome::Stays => {
+            !comes_back && containers.iter().any(|its| its.container == one.container && !its.every_site)
+        }
+    };
+    let left: Vec<_> = report.outcomes.iter().filter(is_left).map(ToString::to_string).collect();
+    if left.is_empty() {
+        return Ok(());
+    }
+    let left = left.join("; ").replace(char::is_control, " ");
+    Err(CliError::Verdict(format!("not all containers have left: {left}; the site keeps draining")))
 }
 
 /// Waits for the kept volumes, and names those and the checkpoints that only this site has. Returns whether there are any.
 async fn keeps_data(api: &ApiClient, args: &DrainArgs, wait: Duration, out: Out) -> Result<bool, CliError> {
-    let (site, is_strict) = (args.site.as_deref(), args.is_strict());
+    let site = args.site.as_deref();
     let copies = copies_at(api, site).await;
-    let copies = if is_strict { copies? } else { copies.unwrap_or_default() };
+    let copies = if args.no_wait { copies.unwrap_or_default() } else { copies? };
     if !copies.is_empty() {
         out.remark(&format!("keep the site on: it still has the only checkpoint of {}", copies.join(", ")));
     }
-    let kept = drained_volumes::remaining(api, site, (wait, is_strict), out).await;
-    let kept = if is_strict { kept? } else { kept.unwrap_or_default() };
+    let kept = drained_volumes::remaining(api, site, wait, out).await;
+    let kept = if args.no_wait { kept.unwrap_or_default() } else { kept? };
     if let Some(kept) = &kept {
         out.remark(&format!("these volumes have no container, and are still at the site: {kept}"));
     }
     Ok(!copies.is_empty() || kept.is_some())
 }
 
-/// Fails if a flag has asked for more than the drain has reached.
+/// Fails if the command has waited for more than the drain has reached.
 fn judge(args: &DrainArgs, is_done: bool, connections: &[DependentConnections]) -> Result<(), CliError> {
-    if args.is_strict() && !is_done {
+    if !args.no_wait && !is_done {
         return Err(CliError::Verdict("the site is not empty yet; it keeps draining".to_owned()));
     }
     if args.wait_connections && !connections.is_empty() {
@@ -168,15 +178,14 @@ fn judge(args: &DrainArgs, is_done: bool, connections: &[DependentConnections]) 
     Ok(())
 }
 
-/// Waits for the end of a drain or the timeout, and updates `draining`. Without `--wait`, failed offers also end the wait.
+/// Waits for the end of a drain or the timeout, and updates `draining`.
 async fn follow(api: &ApiClient, args: &DrainArgs, draining: &mut Draining, out: Out) -> Result<Remaining, CliError> {
     let (site, begun) = (args.site.as_deref(), Instant::now());
     let (id, mut progress) = (site_id(api, site).await?, DrainProgress::new(out));
     let mut remaining = Remaining::of(api, draining).await?;
-    let earlier: Vec<_> = remaining.failed().map(|offer| offer.offer).collect();
     let mut was_announced = false;
     while begun.elapsed() < Duration::from_millis(args.timeout.0) {
-        if remaining.is_stuck() || !args.is_strict() && remaining.is_settled(&earlier) {
+        if remaining.is_stuck() {
             break;
         }
         // Checkpoints are read before containers, because a takeover turns the one into the other.

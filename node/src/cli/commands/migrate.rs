@@ -1,5 +1,6 @@
 //! `godwit offers`, `migrate` and `timeline`: start migrations and show their progress.
 
+mod outcome;
 mod progress;
 mod project;
 pub(in crate::cli) mod rebalance;
@@ -10,7 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use clap::Args;
 use futures::{Stream, StreamExt};
 use godwit_api::request::Notice;
-use godwit_api::view::{MigrateRequest, OfferState, OfferView, Offered, TimelineView};
+use godwit_api::view::{ContainerView, MigrateRequest, OfferState, OfferView, Offered, TimelineView};
 use godwit_daemon::say;
 use godwit_project::client::ApiClient;
 use godwit_project::terminal::error::{ApiError, CliError};
@@ -21,6 +22,7 @@ use godwit_protocol::{Event, Millis, OfferId};
 use indicatif::ProgressBar;
 use serde_json::json;
 
+use self::outcome::lost_memory;
 use self::request::{EndedOffer, offer_when_settled};
 use crate::cli::offers::{is_unfit, offers_table, remedies, state, stayed};
 use crate::cli::passages::{baseline_remedy, one_way_note};
@@ -42,13 +44,13 @@ pub async fn offers(api: &ApiClient, out: Out) -> Result<(), CliError> {
 #[command(after_help = "\
 Examples:
   godwit migrate cam
-  godwit migrate cam --to faro --wait
+  godwit migrate cam --to faro
   godwit migrate cam --prefer faro
   godwit migrate cam --restart
 
 The bids decide the target. With `--prefer` it is that site if it bids, and else another. Neither flag moves a container that is there already.
-With `--wait` or on a terminal, the command first waits for a move that is under way.
-A stopped container stays stopped. A member moves with its whole group. A project moves part by part, and on a terminal the command waits for that.")]
+The command waits for a move that is under way, and then for its own. Exit code 1 if the container stays, or loses its memory without leave to restart.
+A stopped container stays stopped. A member moves with its whole group. A project moves part by part, and fails if a part stays.")]
 pub struct MigrateArgs {
     /// Container name, id or unique id prefix; or else the name of a Compose project
     pub container: String,
@@ -58,9 +60,12 @@ pub struct MigrateArgs {
     /// The preferred target: site name, id or unique id prefix
     #[arg(long, value_name = "SITE")]
     pub prefer: Option<String>,
-    /// Wait for the handoff to end and print its timeline
-    #[arg(long, short)]
+    /// Wait for the handoff to end and print its timeline, which is the default
+    #[arg(long, short, conflicts_with = "no_wait")]
     pub wait: bool,
+    /// Return once it is offered
+    #[arg(long)]
+    pub no_wait: bool,
     /// Move it although that changes state which it may rely on, which `godwit check` names; or to an older kernel
     #[arg(long)]
     pub force: bool,
@@ -79,10 +84,6 @@ impl MigrateArgs {
     /// The name of the preferred or only target.
     fn site(&self) -> Option<&str> {
         self.to.as_deref().or(self.prefer.as_deref())
-    }
-
-    fn may_wait(&self, out: Out) -> bool {
-        self.wait || out.is_terminal()
     }
 }
 
@@ -103,6 +104,7 @@ pub async fn migrate(api: &ApiClient, args: MigrateArgs, out: Out) -> Result<(),
             return project::migrate(api, &containers, &args, out).await;
         }
     };
+    let before: Vec<ContainerView> = api.get(&["v1", "containers"], &[]).await?;
     // Listening first: the handoff may be over before the answer is read.
     let mut notices = api.notices().await?;
     let offer = offer_when_settled(api, &container, &args.request(), &args, out).await?;
@@ -110,7 +112,7 @@ pub async fn migrate(api: &ApiClient, args: MigrateArgs, out: Out) -> Result<(),
         let text = format!("{} is at {} already\n", args.container, args.site().unwrap_or_default());
         return out.show(&json!({ "offer": null }), |_| text);
     };
-    if !args.wait {
+    if args.no_wait {
         let view = api.get::<OfferView>(&["v1", "offers", &offer.to_string()], &[]).await.ok();
         view.and_then(|view| one_way_note(&view, args.to.as_deref())).iter().for_each(|note| out.remark(note));
         return out.show(&Offered { offer }, |_| {
@@ -122,17 +124,16 @@ pub async fn migrate(api: &ApiClient, args: MigrateArgs, out: Out) -> Result<(),
     bar.finish_and_clear();
     let stayed = stayed?;
     timeline(api, &offer.to_string(), out).await?;
-    let ended = EndedOffer::read(api, offer, args.site()).await.ok();
-    let moved = ended.as_ref().filter(|_| stayed.is_none());
-    moved.and_then(|moved| one_way_note(&moved.offer, None)).iter().for_each(|note| out.remark(note));
-    let refusal = ended.as_ref().and_then(EndedOffer::refusal);
-    match (stayed, refusal) {
-        (None, None) => Ok(()),
-        (None, Some(refusal)) => {
+    let Some(why) = stayed else {
+        let moved = EndedOffer::read(&api.retrying(), offer, args.site()).await?;
+        one_way_note(&moved.offer, None).iter().for_each(|note| out.remark(note));
+        if let Some(refusal) = moved.refusal() {
             out.remark(&format!("it went to another site, since {refusal}; with `--to` it would have stayed"));
-            Ok(())
         }
-        (Some(why), refusal) => {
+        return lost_memory(api, &moved.offer, &before).await?.map_or(Ok(()), |loss| Err(CliError::Verdict(loss)));
+    };
+    let ended = EndedOffer::read(api, offer, args.site()).await.ok();
+    let refusal = ended.as_ref().and_then(EndedOffer::refusal);
             let (why, ended) = match args.to {
                 Some(_) => (refusal.unwrap_or(why), ended.map(EndedOffer::of_named_site)),
                 None => (why, ended.map(|ended| ended.offer)),
@@ -144,8 +145,6 @@ pub async fn migrate(api: &ApiClient, args: MigrateArgs, out: Out) -> Result<(),
                 remedy.extend(baseline_remedy(&check).map(|advice| format!("; {advice}")));
             }
             Err(CliError::Stayed { why, remedy })
-        }
-    }
 }
 
 /// Waits for the end of a handoff; why the container stayed, if it did.

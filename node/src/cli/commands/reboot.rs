@@ -4,22 +4,24 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use clap::Args;
-use godwit_api::view::{ContainerView, Reboot, RebootRound, RebootState, RebootView};
+use godwit_api::view::{ContainerView, DrainOutcome, OfferView, Reboot, RebootRound, RebootState, RebootView, SiteView};
 use godwit_deadline::scaled;
 use godwit_project::client::ApiClient;
 use godwit_project::terminal::error::CliError;
 use godwit_project::terminal::input;
 use godwit_project::terminal::output::Out;
 use godwit_protocol::Millis;
+use godwit_protocol::record::membership::Role;
 use godwit_protocol::record::reboot::MAX_TIMEOUT;
 use reqwest::Method;
 use tokio::time::{Instant, sleep};
 
+use crate::cli::drain_report;
 use crate::cli::draining::POLL;
 
 const PATH: &[&str] = &["v1", "reboots"];
 
-/// The command stops waiting for returns when none has ended for this long.
+/// The command stops waiting for returns when none has been under way for this long.
 const RETURN_WAIT: Duration = Duration::from_secs(60);
 
 /// Arguments of `godwit reboot`.
@@ -32,7 +34,8 @@ Examples:
 
 Each site takes the mesh's turn, drains, reboots, and gives the turn back once it is healthy. Its containers then return.
 The round stops at the first site that does not come back healthy. It goes on after Ctrl-C, and while this machine reboots.
-On a terminal the command waits for the end. With a pipe or `--json` it returns at once.")]
+The command waits for the end. Exit code 1 if a site was not rebooted, or a container was stopped for the reboot or has not
+returned. The reboot of this machine also ends the command; `--status --wait` takes it up again.")]
 pub struct RebootArgs {
     /// Site name, id or unique id prefix [default: this site]
     #[arg(group = "subject")]
@@ -52,10 +55,10 @@ pub struct RebootArgs {
     /// Cancel the reboots that have not begun, and stop waiting for a site that is overdue
     #[arg(long, group = "subject")]
     pub cancel: bool,
-    /// Wait until the sites are back and their containers have returned; fail if the round stops
+    /// Wait until the sites are back and their containers have returned, which is the default except with `--status`
     #[arg(long, short, conflicts_with_all = ["cancel", "no_wait"])]
     pub wait: bool,
-    /// Return at once, also on a terminal
+    /// Return once the reboots are requested
     #[arg(long)]
     pub no_wait: bool,
 }
@@ -76,7 +79,7 @@ pub async fn reboot(api: &ApiClient, args: RebootArgs, out: Out) -> Result<(), C
     if asks {
         out.remark("the sites go on without this command: `godwit reboot --status` shows them from any site");
     }
-    if !(wait || asks && out.is_terminal() && !no_wait) {
+    if !(wait || asks && !no_wait) {
         return out.show(&round, text);
     }
     follow(api, &mut round.sites, timeout.unwrap_or(MAX_TIMEOUT), out).await?;
@@ -84,7 +87,32 @@ pub async fn reboot(api: &ApiClient, args: RebootArgs, out: Out) -> Result<(), C
     if round.sites.iter().any(|one| matches!(one.state, RebootState::Failed | RebootState::Cancelled)) {
         return Err(CliError::Verdict("the round has stopped before its end: see `godwit health`".to_owned()));
     }
-    await_returns(&api.retrying(), &round.sites, out).await
+    let api = &api.retrying();
+    let mut failures = Vec::from_iter(await_returns(api, &round.sites, out).await?);
+    failures.extend(restarted(api, &round.sites).await?);
+    if all {
+        failures.extend(left_out(api, &round.sites).await?);
+    }
+    if failures.is_empty() { Ok(()) } else { Err(CliError::Verdict(failures.join("; ").replace(char::is_control, " "))) }
+}
+
+/// Names the containers that have lost their memory, because their site has stopped them for its reboot.
+async fn restarted(api: &ApiClient, sites: &[RebootView]) -> Result<Option<String>, CliError> {
+    let mut names = Vec::new();
+    for site in sites.iter().filter(|one| one.losses.is_some()) {
+        let outcomes = drain_report::read(api, Some(&site.site.to_string())).await?.outcomes;
+        let stopped = outcomes.into_iter().filter(|one| one.outcome == DrainOutcome::Stopped);
+        names.extend(stopped.map(|one| format!("{} at {}", one.name, site.name)));
+    }
+    Ok((!names.is_empty()).then(|| format!("these were restarted, and have lost their memory: {}", names.join(", "))))
+}
+
+/// Names the operator's sites that a round of all sites has not included. An observer takes no turn.
+async fn left_out(api: &ApiClient, round: &[RebootView]) -> Result<Option<String>, CliError> {
+    let mut sites: Vec<SiteView> = api.get(&["v1", "sites"], &[]).await?;
+    sites.retain(|site| !site.foreign && site.role != Role::Observer && round.iter().all(|one| one.site != site.site));
+    let names = sites.into_iter().map(|site| site.name).collect::<Vec<_>>().join(", ");
+    Ok((!names.is_empty()).then(|| format!("these sites were left out: {names}; `godwit reboot SITE` says why")))
 }
 
 fn text(round: &RebootRound) -> String {
@@ -123,27 +151,35 @@ async fn follow(api: &ApiClient, sites: &mut [RebootView], patience: Millis, out
 }
 
 /// Waits while containers return to the rebooted sites, and names those that do not.
-async fn await_returns(api: &ApiClient, sites: &[RebootView], out: Out) -> Result<(), CliError> {
+async fn await_returns(api: &ApiClient, sites: &[RebootView], out: Out) -> Result<Option<String>, CliError> {
     let is_rebooted = |name: &String| sites.iter().any(|one| one.name == *name && one.state == RebootState::Rebooted);
     let (mut away, mut changed) = (String::new(), Instant::now());
     while changed.elapsed() < scaled(RETURN_WAIT) {
-        let containers: Vec<ContainerView> = api.get(&["v1", "containers"], &[]).await?;
-        let returning = containers.into_iter().filter(|one| one.returns_to.as_ref().is_some_and(is_rebooted));
-        let names = returning.map(|one| one.name).collect::<Vec<_>>().join(", ");
+        let mut returning: Vec<ContainerView> = api.get(&["v1", "containers"], &[]).await?;
+        returning.retain(|one| one.returns_to.as_ref().is_some_and(is_rebooted));
+        let names = returning.iter().map(|one| one.name.as_str()).collect::<Vec<_>>().join(", ");
         if names.is_empty() {
             if !away.is_empty() {
                 out.remark("the containers have returned");
             }
-            return Ok(());
+            return Ok(None);
         }
         if away.is_empty() {
             out.remark(&format!("waiting for the return of {names}"));
         }
-        if names != away {
+        // Nothing returns while a site has the turn, and a large container needs longer than the wait.
+        let is_under_way = is_transferring(api, &returning).await?
+            || api.get::<RebootRound>(PATH, &[]).await?.sites.iter().any(is_open);
+        if names != away || is_under_way {
             (away, changed) = (names, Instant::now());
         }
         sleep(POLL).await;
     }
-    out.remark(&format!("these have not returned yet: {away}; see `godwit offers`"));
-    Ok(())
+    Ok(Some(format!("these have not returned yet: {away}; see `godwit offers`")))
+}
+
+/// Whether a site has won an offer of one of these containers.
+async fn is_transferring(api: &ApiClient, containers: &[ContainerView]) -> Result<bool, CliError> {
+    let offers: Vec<OfferView> = api.get(&["v1", "offers"], &[]).await?;
+    Ok(offers.iter().any(|offer| offer.winner.is_some() && containers.iter().any(|one| one.offer == Some(offer.offer))))
 }

@@ -183,7 +183,7 @@ fn found(plan: &Plan) -> Result<(Mesh, Workload)> {
     let load = Load { dirty_mb_s: DIRTY_MB_S, log_mb: LOG_MB, ..Load::new(NAME, MEMORY_MB) };
     let load = load.with("--volume", "/data").with("--mode", &plan.mode);
     let (_, workload) = mesh.deploy(mesh.node(1), mesh.node(4), &load)?;
-    mesh.node(4).say(&["drain"])?;
+    mesh.node(4).say(&["drain", "--no-wait"])?;
     Ok((mesh, workload))
 }
 

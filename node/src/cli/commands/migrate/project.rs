@@ -13,6 +13,7 @@ use godwit_project::terminal::output::table::{short, table};
 use godwit_protocol::{ContainerId, OfferId, SiteId};
 use serde::Serialize;
 
+use super::outcome::lost_memory;
 use super::request::{EndedOffer, offer_when_settled, poll_end, site_named};
 use super::{MigrateArgs, follow};
 
@@ -26,6 +27,9 @@ struct ProjectMove {
     offer: Option<OfferId>,
     /// The reason why it has not moved.
     stayed: Option<String>,
+    /// The loss of memory with which it has moved.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    loss: Option<String>,
     /// Whether `stayed` is an error that hides the outcome.
     #[serde(skip)]
     is_unknown: bool,
@@ -46,30 +50,27 @@ pub(super) async fn migrate(
     project.iter().for_each(|one| units.entry(one.leader()).or_default().push(one));
     let mut units = Vec::from_iter(units.into_values());
     units.sort_by_key(|unit| unit[0].name.clone());
-    let (mut moves, mut failures, waits) = (Vec::new(), 0, args.may_wait(out));
+    let mut moves = Vec::new();
     let (api, mut is_site_away) = (&api.retrying(), false);
     for unit in units {
         let (containers, site) = (unit.iter().map(|one| one.name.clone()).collect(), unit[0].owner_name.clone());
         let stayed = reason_to_skip(&unit, prefer);
-        let mut result = ProjectMove { containers, site, offer: None, stayed, is_unknown: false };
-        let is_skipped = result.stayed.is_some();
-        if !is_skipped {
+        let mut result = ProjectMove { containers, site, offer: None, stayed, loss: None, is_unknown: false };
+        if result.stayed.is_none() {
             if is_site_away {
                 result.stayed = Some("it was not offered, because the site does not answer".to_owned());
-            } else if let Err(error) = result.run(api, unit[0].leader(), &mut prefer, args, out).await {
+            } else if let Err(error) = result.run(api, unit[0].leader(), project, &mut prefer, args, out).await {
                 is_site_away = !matches!(error, ApiError::Refused(_));
                 (result.stayed, result.is_unknown) = (Some(chain(&error)), is_site_away || result.offer.is_some());
             }
         }
-        // With `--to`, the project is not where it should be if any part has stayed.
-        let counts = !is_skipped || args.to.is_some();
-        failures += usize::from(counts && result.stayed.as_deref().is_some_and(|why| why != IS_THERE));
         moves.push(result);
     }
-    out.show(&moves, |moves| moves_table(moves, waits))?;
-    match failures {
+    out.show(&moves, |moves| moves_table(moves, !args.no_wait))?;
+    let has_failed = |one: &&ProjectMove| one.loss.is_some() || one.stayed.as_deref().is_some_and(|why| why != IS_THERE);
+    match moves.iter().filter(has_failed).count() {
         0 => Ok(()),
-        _ => {
+        failures => {
             Err(CliError::Verdict(format!("{failures} handoff(s) of the project failed; `godwit offers` has remedies")))
         }
     }
@@ -81,6 +82,7 @@ impl ProjectMove {
         &mut self,
         api: &ApiClient,
         leader: ContainerId,
+        before: &[ContainerView],
         prefer: &mut Option<SiteId>,
         args: &MigrateArgs,
         out: Out,
@@ -97,7 +99,7 @@ impl ProjectMove {
             (self.site, self.stayed) = (now.owner_name, Some(IS_THERE.to_owned()));
             return Ok(());
         };
-        if !args.may_wait(out) {
+        if args.no_wait {
             return Ok(());
         }
         let bar = out.progress(&self.containers.join(", "));
@@ -110,6 +112,7 @@ impl ProjectMove {
         self.stayed = ended?;
         if self.stayed.is_none() {
             let done: OfferView = api.get(&["v1", "offers", &offer.to_string()], &[]).await?;
+            self.loss = lost_memory(api, &done, before).await?;
             (*prefer, self.site) = (prefer.or(done.winner), done.winner_name.unwrap_or_default());
             out.remark(&format!("{}: now at {}", self.containers.join(", "), self.site));
         } else if let Some(refusal) = EndedOffer::read(api, offer, request.to.as_deref()).await?.refusal() {
@@ -135,7 +138,7 @@ fn moves_table(moves: &[ProjectMove], has_waited: bool) -> String {
             (Some(why), _) if one.is_unknown => format!("unknown: {why}"),
             (Some(why), _) => format!("stays: {why}"),
             (None, Some(offer)) if !has_waited => format!("offered as {}", short(&offer)),
-            (None, _) => "moved".to_owned(),
+            (None, _) => one.loss.clone().unwrap_or_else(|| "moved".to_owned()),
         };
         vec![one.containers.join(", "), one.site.clone(), result]
     };

@@ -20,7 +20,7 @@ const POLL: Duration = Duration::from_millis(250);
 /// The longest wait for a move that is under way. One whose source or target is lost ends only by an operator's command.
 const EARLIER_MOVE_WAIT: Duration = Duration::from_secs(600);
 
-/// Offers a container; none if it is at the named site already. A command that may wait outwaits a move that is under way.
+/// Offers a container; none if it is at the named site already. A command that waits also outwaits a move that is under way.
 pub(super) async fn offer_when_settled(
     api: &ApiClient,
     container: &str,
@@ -31,7 +31,7 @@ pub(super) async fn offer_when_settled(
     let flag = args.force.then_some("force").or(args.restart.then_some("restart"));
     let query = Vec::from_iter(flag.map(|flag| (flag, true.to_string())));
     // The offer that was in the way may have ended before the container is read.
-    let mut tries_again = args.may_wait(out);
+    let mut tries_again = !args.no_wait;
     loop {
         let conflict = match api.post_with(&["v1", "containers", container, "migrate"], &query, request).await {
             Err(ApiError::Refused(problem)) if problem.kind == Kind::Conflict => problem,

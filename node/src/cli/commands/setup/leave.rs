@@ -66,7 +66,7 @@ pub async fn leave(args: &LeaveArgs, file: Option<&Path>, out: Out) -> Result<()
             hand_copies_over(&api, wait, &mut interrupt, out).await?;
             // The site may have taken a container over meanwhile.
             drain(&api, wait, &mut interrupt, out).await?;
-            if let Some(kept) = interrupt.or(drained_volumes::remaining(&api, None, (wait, true), out)).await?? {
+            if let Some(kept) = interrupt.or(drained_volumes::remaining(&api, None, wait, out)).await?? {
                 return Err(stays(format!("it has the only copy of the volumes {kept}"), drained_volumes::REMEDY));
             }
             remove(&api, status.site, wait, &mut interrupt, out).await

@@ -21,6 +21,7 @@ use godwit_protocol::{Bytes, ContainerId, OfferId, SiteId};
 use serde::Serialize;
 
 use self::plan::{Amount, Host, Unit, plan};
+use super::outcome::lost_memory;
 use super::request::{EndedOffer, poll_end};
 
 /// The most containers that are examined at the same time.
@@ -53,6 +54,9 @@ struct PlannedMove {
     offer: Option<OfferId>,
     /// The reason why it has not moved.
     stayed: Option<String>,
+    /// The loss of memory with which it has moved.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    loss: Option<String>,
 }
 
 /// `godwit rebalance`.
@@ -69,7 +73,7 @@ pub async fn rebalance(api: &ApiClient, args: &RebalanceArgs, out: Out) -> Resul
         one.stayed = ended?;
     }
     out.show(&moves, |moves| moves_table(moves))?;
-    match moves.iter().filter(|one| one.stayed.is_some()).count() {
+    match moves.iter().filter(|one| one.stayed.is_some() || one.loss.is_some()).count() {
         0 => Ok(()),
         failed => Err(CliError::Verdict(format!("{failed} of {count} moves failed; `godwit offers` has remedies"))),
     }
@@ -108,6 +112,7 @@ async fn plan_moves(api: &ApiClient, out: Out) -> Result<Vec<PlannedMove>, ApiEr
             target_name: sites[to].name.clone(),
             offer: None,
             stayed: None,
+            loss: None,
         }
     };
     Ok(plan(hosts, units).into_iter().map(planned).collect())
@@ -169,13 +174,18 @@ impl PlannedMove {
     async fn run(&mut self, api: &ApiClient) -> Result<Option<String>, ApiError> {
         let (leader, request) =
             (self.leader.to_string(), MigrateRequest { prefer: None, to: Some(self.target.to_string()) });
+        let before: Vec<ContainerView> = api.get(&["v1", "containers"], &[]).await?;
         let Offered { offer } = match api.post(&["v1", "containers", &leader, "migrate"], &request).await {
             Err(error @ ApiError::Refused(_)) => return Ok(Some(chain(&error))),
             answer => answer?,
         };
         self.offer = Some(offer);
-        let Some(why) = poll_end(api, offer).await? else { return Ok(None) };
-        Ok(EndedOffer::read(api, offer, request.to.as_deref()).await?.refusal().or(Some(why)))
+        let stayed = poll_end(api, offer).await?;
+        let ended = EndedOffer::read(api, offer, request.to.as_deref()).await?;
+        if stayed.is_none() {
+            self.loss = lost_memory(api, &ended.offer, &before).await?;
+        }
+        Ok(stayed.map(|why| ended.refusal().unwrap_or(why)))
     }
 }
 
@@ -186,7 +196,7 @@ fn moves_table(moves: &[PlannedMove]) -> String {
     let row = |one: &PlannedMove| {
         let result = match (&one.stayed, one.offer) {
             (Some(why), _) => format!("stays: {why}"),
-            (None, Some(_)) => "moved".to_owned(),
+            (None, Some(_)) => one.loss.clone().unwrap_or_else(|| "moved".to_owned()),
             (None, None) => "would move".to_owned(),
         };
         vec![
