@@ -8,6 +8,7 @@ use anyhow::{Context, Result, bail, ensure};
 use godwit_tests::artifacts::{self, run};
 use godwit_tests::genesis::Settings;
 use godwit_tests::setup::{command, invite};
+use godwit_tests::upgrade::refusal;
 use godwit_tests::wait::LONG;
 use godwit_tests::{Mesh, Node};
 use nix::sys::signal::{Signal, kill};
@@ -173,6 +174,72 @@ fn health_reports_a_validator_that_is_down_and_peers_log_its_crash_but_not_a_pla
         ensure!(failures(mesh.node(4), "n4")?.to_string().contains("crash"));
         Ok(())
     })
+}
+
+#[test]
+fn an_interrupted_join_is_finished_and_never_becomes_another_mesh() -> Result<()> {
+    let (dir, settings) = (artifacts::scratch("interrupted-join")?, Settings::usual());
+    let mesh = joined(&dir, 1)?;
+    let founder = mesh.node(1);
+    // Without its operator key the founder approves nothing by itself.
+    founder.stop()?;
+    std::fs::remove_file(Path::new(&founder.config()).with_file_name("operator.key"))?;
+    founder.start()?;
+    mesh.until("the founder is back", LONG, |_| founder.status())?;
+    let join = |site: &Node| command(site, &["join", &invite(founder, &[])?, "--no-vote"], &settings);
+    let up = |site: &Node| run(site.godwit()?.args(["--config", &site.config(), "up", "--no-fix", "--no-start"]));
+    let admitted_in_its_absence = |name: &str| {
+        let site = node(&dir, name)?;
+        let mut joining = join(&site)?.stderr(Stdio::null()).spawn()?;
+        let proposal = pending(&mesh, founder);
+        joining.kill().and_then(|()| joining.wait())?;
+        founder.say(&["member", "approve", &proposal?])?;
+        mesh.until("it is a member", LONG, |_| {
+            ensure!(founder.show(&["member", "list"])?.contains(name), "it is not listed");
+            Ok(())
+        })?;
+        anyhow::Ok(site)
+    };
+    let has_joined = |site: &Node| {
+        let id = |site: &Node| anyhow::Ok(site.ask::<Value>(&["genesis", "show", &site.genesis()])?["mesh"].take());
+        ensure!(id(site)?.is_string() && id(site)? == id(founder)?, "{} is in another mesh", site.name);
+        Ok(())
+    };
+
+    let site = admitted_in_its_absence("by-up")?;
+    up(&site)?;
+    has_joined(&site)?;
+    let site = admitted_in_its_absence("by-join")?;
+    run(&mut join(&site)?)?;
+    has_joined(&site)?;
+
+    // The key is a member's, and the machine has neither the genesis nor the invitation.
+    std::fs::remove_file(site.genesis())?;
+    let advice = |outcome: Result<String>| {
+        let refusal = format!("{:#}", outcome.err().context("it has succeeded")?);
+        let id = refusal.split_once("`godwit member remove ").and_then(|(_, rest)| rest.split_once('`'));
+        anyhow::Ok(id.with_context(|| refusal.clone())?.0.to_owned())
+    };
+    let id = advice(run(&mut join(&site)?))?;
+    ensure!(advice(up(&site))? == id && !Path::new(&site.genesis()).exists());
+    founder.say(&["member", "remove", &id])?;
+    std::thread::scope(|scope| {
+        let finishing = scope.spawn(|| up(&site));
+        founder.say(&["member", "approve", &pending(&mesh, founder)?])?;
+        finishing.join().ok().context("a panic")?
+    })?;
+    has_joined(&site)
+}
+
+#[test]
+fn a_proposal_that_is_not_committed_is_a_failure() -> Result<()> {
+    let mesh = joined(&artifacts::scratch("pending")?, 2)?;
+    let site = mesh.node(2);
+    mesh.node(1).stop()?;
+    let said = refusal(site, &["mesh", "set", "policy=eco", "--timeout", "1s"])?;
+    ensure!(said.contains("it has 0 of 1 approvals"), "{said}");
+    ensure!(site.ask::<Value>(&["mesh", "set", "max_open_offers=8", "--no-wait"])?["state"] == "pending");
+    Ok(())
 }
 
 #[test]

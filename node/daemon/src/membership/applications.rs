@@ -20,7 +20,7 @@ use tracing::info;
 
 use super::invitations::{find, spent};
 use super::issued::{Issued, Use};
-use super::wire::{Admission, Application, Welcome};
+use super::wire::{ALREADY_MEMBER, Admission, Application, Welcome};
 use super::{Governance, conflict};
 
 /// Delay before each answer to a join request. With at most two streams for an invitation, it limits the holder's request rate.
@@ -134,7 +134,7 @@ fn check_applicant(state: &State, issued: &Issued, member: &Member, is_name_take
         );
     }
     if state.member(&member.site).is_some() {
-        return Err(conflict("this site is a member of the mesh already").remedy("start it with `godwit up`"));
+        return Err(conflict(ALREADY_MEMBER).remedy("start it with `godwit up`"));
     }
     if member.role != issued.role && (member.role != Role::Observer || issued.ephemeral) {
         return Err(conflict("the invitation does not give that role").remedy("leave `--role` out"));

@@ -26,7 +26,8 @@ pub(super) fn forget(config: &Config) {
 }
 
 /// Fails if the site has left, unless it runs and is a member again.
-pub(super) async fn check(SiteFiles { file, config }: &SiteFiles, mesh: &str) -> Result<(), CliError> {
+pub(super) async fn check(files: &SiteFiles, mesh: &str) -> Result<(), CliError> {
+    let config = &files.config;
     let marker = config.data_dir.join(LEFT);
     if !marker.exists() {
         return Ok(());
@@ -35,9 +36,6 @@ pub(super) async fn check(SiteFiles { file, config }: &SiteFiles, mesh: &str) ->
     if api.get::<StatusView>(&["v1", "status"], &[]).await.is_ok_and(|status| status.role.is_some()) {
         return Ok(());
     }
-    let of_mesh = [file.clone(), config.genesis.clone(), operator::mandate_path(&config.key), config.data_dir.clone()];
-    let paths: Vec<String> =
-        of_mesh.iter().filter(|path| path.exists()).map(|path| path.display().to_string()).collect();
     Err(CliError::Input {
         what: "start the site".to_owned(),
         reason: format!("it has left the mesh {mesh}"),
@@ -45,7 +43,13 @@ pub(super) async fn check(SiteFiles { file, config }: &SiteFiles, mesh: &str) ->
             "to join again, run `godwit invite` at a site of that mesh, and `godwit join` here; after `godwit member admit`, \
              delete {} instead. To found a new mesh, run `godwit teardown`, move {} away, and run `godwit up`",
             marker.display(),
-            paths.join(", ")
+            files_of_mesh(files)
         ),
     })
+}
+
+/// Lists the files that tie a site to its mesh.
+pub(super) fn files_of_mesh(SiteFiles { file, config }: &SiteFiles) -> String {
+    let all = [file.clone(), config.genesis.clone(), operator::mandate_path(&config.key), config.data_dir.clone()];
+    all.iter().filter(|path| path.exists()).map(|path| path.display().to_string()).collect::<Vec<_>>().join(", ")
 }

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use clap::Args;
 use ed25519_dalek::SigningKey;
-use godwit_api::error::Kind;
+use godwit_api::error::{ApiProblem, Kind};
 use godwit_config::storage::{genesis, json, operator, recoveries};
-use godwit_daemon::membership_wire::{ADMISSION_MAX, Admission, Application, Invitation, Token, Welcome, ask};
+use godwit_daemon::membership_wire::{ADMISSION_MAX, ALREADY_MEMBER, Admission, Application, Invitation, Token, Welcome, ask};
 use godwit_deadline::scaled;
 use godwit_net::invited::{CallError, call};
 use godwit_options::clock::now;
@@ -21,6 +21,7 @@ use libp2p::Multiaddr;
 use tokio::time::{Instant, sleep};
 
 use super::files::SiteFiles;
+use super::unfinished::{self, UnfinishedJoin};
 use super::{POLL, SiteArgs, check_not_held, departure, launch};
 use crate::cli::proposals::pending_text;
 
@@ -41,7 +42,7 @@ Examples:
   godwit join --independent --name lagos godwit1Ac3...9Q
   ssh porto godwit invite | godwit join -
 
-`godwit invite` at any site of the mesh prints the invitation. If the command is interrupted, run it again.")]
+`godwit invite` at any site of the mesh prints the invitation. If the command is interrupted, run it again, or run `godwit up`.")]
 #[allow(missing_docs)] // flattened fields have no help
 pub struct JoinArgs {
     /// The invitation, or - for standard input
@@ -61,27 +62,84 @@ pub struct JoinArgs {
 
 /// `godwit join`.
 pub async fn join(args: &JoinArgs, config: Option<&Path>, out: Out) -> Result<(), CliError> {
-    let text = if args.token == "-" { input::read_text("-")? } else { args.token.clone() };
-    let Token(signed) = text.parse().map_err(|bad| refused(&bad, "copy the whole line that `godwit invite` prints"))?;
-    let (invitation, role) = (&signed.body, args.role.unwrap_or(signed.body.role));
+    let token = if args.token == "-" { input::read_text("-")? } else { args.token.clone() };
+    let signed = parse(&token)?;
     let mut files = SiteFiles::configure(&args.site, config, out)?;
-    check_machine_is_free(&files, invitation)?;
-    check_not_held(&files.config)?;
+    check_machine_is_free(&files, &signed.body)?;
     if args.no_vote {
         files.set(&[("vote", "false".to_owned())])?;
     }
-    let (key, member) = files.identity(&args.site, role, out)?;
+    let earlier = UnfinishedJoin::read(&files.config).ok().flatten();
+    let earlier = earlier.filter(|its| parse(&its.token).is_ok_and(|its| its.body.mesh == signed.body.mesh));
+    let wanted = UnfinishedJoin { token, name: args.site.name.clone(), role: args.role, independent: args.independent };
+    let role = match (enter(&mut files, &wanted, &args.site, out).await, earlier) {
+        // Only the invitation that has admitted a site gets it the answer.
+        (Err(error), Some(earlier)) if is_already_member(&error) => {
+            out.remark("an earlier invitation has admitted this site: finishing that `godwit join`");
+            enter(&mut files, &earlier, &args.site, out).await.map_err(|_| error)?
+        }
+        (entered, _) => entered?,
+    };
+    launch(&files.file, &files.config, &args.site, role != Role::Observer, out).await
+}
+
+/// Finishes an interrupted `join` for `godwit up`, and starts the site.
+pub(super) async fn finish(
+    mut files: SiteFiles,
+    mut begun: UnfinishedJoin,
+    site: &SiteArgs,
+    out: Out,
+) -> Result<(), CliError> {
+    out.remark("this machine has begun to join a mesh: finishing that `godwit join`");
+    begun.name = site.name.clone().or(begun.name);
+    let role = enter(&mut files, &begun, site, out).await.map_err(|error| {
+        let first = error.remedy().map(|remedy| format!("{remedy}. ")).unwrap_or_default();
+        CliError::Input {
+            what: "finish this machine's `godwit join`".to_owned(),
+            reason: chain(&error),
+            remedy: format!(
+                "{first}`godwit join` also takes a new invitation. To found a new mesh instead, delete {}",
+                unfinished::path(&files.config).display()
+            ),
+        }
+    })?;
+    launch(&files.file, &files.config, site, role != Role::Observer, out).await
+}
+
+fn parse(token: &str) -> Result<Signed<Invitation>, CliError> {
+    let Token(signed) = token.parse().map_err(|bad| refused(&bad, "copy the whole line that `godwit invite` prints"))?;
+    Ok(signed)
+}
+
+/// Has the site admitted, and writes its files. Returns its role.
+async fn enter(files: &mut SiteFiles, wanted: &UnfinishedJoin, site: &SiteArgs, out: Out) -> Result<Role, CliError> {
+    let signed = parse(&wanted.token)?;
+    let (invitation, role) = (&signed.body, wanted.role.unwrap_or(signed.body.role));
+    check_not_held(&files.config)?;
+    let (key, member) = files.identity(&SiteArgs { name: wanted.name.clone(), ..site.clone() }, role, out)?;
+    wanted.record(&files.config)?;
+    let id = member.site;
     let secret = SigningKey::from_bytes(&invitation.secret.0);
-    let independent = args.independent || operator::key_path(&files.config.key).exists();
+    let independent = wanted.independent || operator::key_path(&files.config.key).exists();
     let application = Application { invitation: SiteId::from(secret.verifying_key()), member, independent };
     let application = Signed::sign(&invitation.mesh, &key, application)
         .map_err(|source| CliError::Encode { what: "the application", source })?;
-    let welcome = apply(&signed, &secret, &application.into_signed(), out).await?;
+    let welcome = match apply(&signed, &secret, &application.into_signed(), out).await {
+        // The inviter's remedy, `godwit up`, needs the genesis.
+        Err(error) if is_already_member(&error) && !files.config.genesis.exists() => {
+            let remedy = format!(
+                "repeat `godwit join` with the invitation that has admitted it. Without that one, run \
+                 `godwit member remove {id}` at a site of the mesh, and then this command again"
+            );
+            return Err(ApiError::Refused(ApiProblem::new(Kind::Conflict, ALREADY_MEMBER).remedy(remedy)).into());
+        }
+        answer => answer?,
+    };
     if independent && role != Role::Observer {
         files.create_operator_key(out)?;
         out.remark("note: containers move between this site and other operators' only by an agreement: see `godwit hosting --help`");
     }
-    install(&mut files, invitation, &welcome, !independent && role != Role::Observer)?;
+    install(files, invitation, &welcome, !independent && role != Role::Observer)?;
     if !independent && role != Role::Observer && welcome.mandate.is_none() {
         out.remark(
             "note: this site has no mandate, so it gets no container that stays at its operator's sites; `godwit operator mandate` \
@@ -89,7 +147,11 @@ pub async fn join(args: &JoinArgs, config: Option<&Path>, out: Out) -> Result<()
         );
     }
     departure::forget(&files.config);
-    launch(&files.file, &files.config, &args.site, role != Role::Observer, out).await
+    Ok(role)
+}
+
+fn is_already_member(error: &CliError) -> bool {
+    matches!(error, CliError::Api(ApiError::Refused(problem)) if problem.error == ALREADY_MEMBER)
 }
 
 fn refused(reason: &dyn std::fmt::Display, remedy: &str) -> CliError {
@@ -97,14 +159,20 @@ fn refused(reason: &dyn std::fmt::Display, remedy: &str) -> CliError {
 }
 
 fn check_machine_is_free(files: &SiteFiles, invitation: &Invitation) -> Result<(), CliError> {
-    let (path, data) = (&files.config.genesis, files.config.data_dir.display());
-    match path.exists().then(|| genesis::load(path)).transpose()? {
-        Some(other) if other.mesh() != invitation.mesh => Err(refused(
-            &format!("this machine has a site of another mesh, {}", other.body.name),
-            &format!("run `godwit leave` and `godwit teardown`, then move {} and {data} away", path.display()),
-        )),
-        _ => Ok(()),
-    }
+    let path = &files.config.genesis;
+    let other = path.exists().then(|| genesis::load(path)).transpose()?;
+    let Some(other) = other.filter(|other| other.mesh() != invitation.mesh) else { return Ok(()) };
+    let key = operator::key_path(&files.config.key);
+    let key = key.exists().then(|| format!(". Unless {} goes too, the site joins as with `--independent`", key.display()));
+    Err(refused(
+        &format!("this machine has a site of another mesh, {}", other.body.name),
+        &format!(
+            "run `godwit leave`, or if that mesh has no other site, stop this one (`systemctl disable --now godwit`). Then \
+             run `godwit teardown`, move {} away, and join again{}",
+            departure::files_of_mesh(files),
+            key.unwrap_or_default()
+        ),
+    ))
 }
 
 /// Repeats the application until the site is admitted or refused.

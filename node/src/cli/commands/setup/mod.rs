@@ -6,6 +6,7 @@ pub mod invite;
 pub mod join;
 pub mod leave;
 mod service;
+mod unfinished;
 pub mod up;
 
 use std::net::{Ipv4Addr, SocketAddr};
@@ -44,7 +45,7 @@ const SILENT_WAIT: Duration = Duration::from_secs(10);
 const GOSSIP_WAIT: Duration = Duration::from_secs(6);
 
 /// The arguments that `up` and `join` share.
-#[derive(Args, Debug)]
+#[derive(Args, Clone, Debug)]
 #[allow(missing_docs)] // fields are documented as the help that they become
 pub struct SiteArgs {
     /// The site's name in the mesh [default: the host name]
@@ -103,6 +104,7 @@ async fn launch(
     out: Out,
 ) -> Result<(), CliError> {
     check_not_held(config)?;
+    unfinished::forget(config);
     if !service::is_running(config) {
         check_machine(config, runs_containers, !args.no_fix, out).await;
         if args.no_start {

@@ -16,7 +16,8 @@ use godwit_protocol::record::membership::Role;
 use godwit_protocol::version::NEWEST_RULES;
 
 use super::files::SiteFiles;
-use super::{SiteArgs, departure, launch};
+use super::unfinished::{self, UnfinishedJoin};
+use super::{SiteArgs, departure, join, launch};
 use crate::cli::founding::{DEFAULT_CLOCK_BOUND_MS, DEFAULT_RANGE};
 
 /// Arguments of `godwit up`.
@@ -27,7 +28,8 @@ Examples:
   godwit up --name porto --mesh harbour --set engine=runc
 
 Creates the keys, the configuration and a new mesh, checks the machine, starts the service, and prints the dashboard's
-address. On a machine that has a site already, it only starts that site. To enter an existing mesh, use `godwit join`.")]
+address. On a machine that has a site already, it only starts that site, and it finishes a `godwit join` that was
+interrupted. To enter an existing mesh, use `godwit join`.")]
 #[allow(missing_docs)] // flattened fields have no help
 pub struct UpArgs {
     /// The new mesh's name [default: the site's name]
@@ -43,6 +45,19 @@ pub struct UpArgs {
 /// `godwit up`.
 pub async fn up(args: &UpArgs, config: Option<&Path>, out: Out) -> Result<(), CliError> {
     let files = SiteFiles::configure(&args.site, config, out)?;
+    if let Some(begun) = UnfinishedJoin::read(&files.config)? {
+        if args.mesh.is_none() {
+            return join::finish(files, begun, &args.site, out).await;
+        }
+        return Err(CliError::Input {
+            what: "found a mesh".to_owned(),
+            reason: "this machine has begun to join another one".to_owned(),
+            remedy: format!(
+                "`godwit up` without `--mesh` finishes that. To found a new mesh instead, delete {}",
+                unfinished::path(&files.config).display()
+            ),
+        });
+    }
     if files.config.genesis.exists() {
         let mesh = genesis::load(&files.config.genesis)?.body.name.to_string();
         departure::check(&files, &mesh).await?;
