@@ -19,7 +19,12 @@ const HUNGER: &str = "exec tail /dev/zero";
 pub fn a_kill_for_memory_a_crash_a_loop_and_a_failed_check_differ_from_a_stop(mesh: &Mesh) -> Result<()> {
     let (docker, runc) = (mesh.node(1), mesh.node(2));
     docker.site().shell(IMPORT)?;
-    deploy(docker, "looping", "--restart always", "exit 3")?;
+    let failure = deploy(docker, "looping", "--restart always", "exit 3").err().context("a crash counts as a start")?;
+    ensure!(format!("{failure:#}").contains("exit code 3"), "{failure:#}");
+    deploy(docker, "short", "--memory 32m", "test ! -e /ran && touch /ran")?;
+    let failure = runc.say(&["start", "short"]).err().context("a crash counts as a start")?;
+    ensure!(format!("{failure:#}").contains("exit code 1"), "{failure:#}");
+    docker.say(&["rm", "short"])?;
     deploy(docker, "cache", "--restart on-failure --memory 32m", OBEDIENT)?;
     for (from, to) in [(docker, runc), (runc, docker)] {
         a_kill_after_a_move_outlasts_the_restart(mesh, from, to)?;

@@ -195,5 +195,5 @@ fn follow_guides(has_long_ledger: bool) -> Result<()> {
     mesh.until("all sites agree", LONG, |mesh| mesh.agree(&mesh.nodes))?;
     // Without porto it takes the votes of sines, pruned or not, and of lagos, by its new key.
     mesh.node(1).stop()?;
-    Change::admit(lab.logs(), "latecomer")?.printed().commit(&mesh, &mesh.others(mesh.node(1))).map(drop)
+    Change::admit(lab.logs(), "latecomer")?.commit(&mesh, &mesh.others(mesh.node(1))).map(drop)
 }

@@ -241,20 +241,13 @@ impl Change {
         self.verb.last().map_or("", String::as_str)
     }
 
-    /// With `--print`, for sites that send their proposals through the mesh by default.
-    #[must_use]
-    pub fn printed(mut self) -> Self {
-        self.verb.insert(1, "--print".to_owned());
-        self
-    }
-
     /// Proposed by the first of these validators, and approved by as many as it takes.
     ///
     /// # Errors
     /// When one refuses.
     pub fn approved(mut self, validators: &[Node]) -> Result<Self> {
         let first = validators.first().context("no validators")?;
-        let verb: Vec<&str> = ["member"].into_iter().chain(self.verb.iter().map(String::as_str)).collect();
+        let verb: Vec<&str> = ["member"].into_iter().chain(self.verb.iter().map(String::as_str)).chain(["--print"]).collect();
         self.petition = first.say(&verb)?;
         let members: Members = first.ask(&["member", "list"])?;
         for node in validators.iter().take(members.approvals_needed) {

@@ -206,7 +206,7 @@ impl Mesh {
         // Room for the program, its stacks and its file besides what it holds on purpose.
         let limit = format!("{}m", load.memory_mb + 32);
         let cpus = format!("{}.{:03}", load.cpu_m / 1000, load.cpu_m % 1000);
-        let mut arguments = vec!["deploy", IMAGE, "--name", load.name, "--cpus", &cpus, "--memory", &limit];
+        let mut arguments = vec!["deploy", IMAGE, "--name", load.name, "--cpus", &cpus, "--memory", &limit, "--no-wait"];
         arguments.extend(load.options.iter().map(String::as_str));
         let (dirty, layer, log) = (load.dirty_mb_s.to_string(), load.layer_mb.to_string(), load.log_mb.to_string());
         arguments.extend(["--", "--memory-mb", &memory, "--shared-mb", &shared, "--dirty-mb-per-s", &dirty]);

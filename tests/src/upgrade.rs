@@ -13,7 +13,7 @@ use crate::{Mesh, Node};
 /// When a site refuses, or all of them together are too few.
 pub fn amend(mesh: &Mesh, nodes: &[Node], first: &[&str], next: &[&str]) -> Result<()> {
     let (proposer, others) = nodes.split_first().context("no nodes")?;
-    let mut printed: Value = proposer.ask(first)?;
+    let mut printed: Value = proposer.ask(&[first, &["--print"]].concat())?;
     for node in others {
         if printed["record"].is_null() {
             printed = node.ask(&[next, &[&carry(&printed.to_string(), node)?]].concat())?;

@@ -255,7 +255,8 @@ fn offload(file: &Path, only_plan: bool, outputs: Option<&Path>, json: bool) -> 
     if json {
         return Ok(writeln!(std::io::stdout(), "{}", serde_json::to_string(&reports)?)?);
     }
-    Ok(reports.iter().filter(|report| report.is_last).try_for_each(|last| std::io::stdout().write_all(&last.output))?)
+    reports.iter().filter(|report| report.is_last).try_for_each(|last| std::io::stdout().write_all(&last.output))?;
+    Ok(std::io::stdout().flush()?)
 }
 
 fn block_on(arguments: Run) -> anyhow::Result<()> {
@@ -310,7 +311,7 @@ async fn run(arguments: Run) -> anyhow::Result<()> {
         listeners.push((listener.with_context(|| format!("listen on 127.0.0.1:{}", forward.local))?, forward));
     }
     forward::run(listeners, packets, status).await;
-    Ok(())
+    anyhow::bail!("the client has ended")
 }
 
 /// Passes a source's samples to the client, which keeps running when the source ends.

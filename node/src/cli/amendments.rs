@@ -29,9 +29,9 @@ pub async fn amend(
         });
     }
     if delivery.is_sent(api).await? {
-        return proposals::send(api, ProposedChange::Mesh(change), force, out).await;
+        return proposals::send(api, ProposedChange::Mesh(change), force, delivery, out).await;
     }
-    advance(api, &mesh, propose(&mesh, change), force, out).await
+    advance(api, &mesh, propose(&mesh, change), force, Some(delivery), out).await
 }
 
 pub async fn view(api: &ApiClient) -> Result<MeshView, CliError> {
@@ -45,11 +45,13 @@ pub fn propose(mesh: &MeshView, change: MeshChange) -> PendingApproval<MeshPropo
 }
 
 /// Adds this site's approval. Appends the record if that completes the approvals, and prints the proposal otherwise.
+/// Only the command that makes the proposal has a `delivery`.
 pub async fn advance(
     api: &ApiClient,
     mesh: &MeshView,
     mut pending: PendingApproval<MeshProposal>,
     force: bool,
+    delivery: Option<Delivery>,
     out: Out,
 ) -> Result<(), CliError> {
     if pending.mesh != mesh.mesh {
@@ -79,7 +81,8 @@ pub async fn advance(
         out.remark(&format!(
             "proposed: {what}\nit has {has} of {needed} approvals: pass it to `{next}` at another validator"
         ));
-        return out.json_line(&pending);
+        out.json_line(&pending)?;
+        return delivery.map_or(Ok(()), Delivery::judge_printed);
     }
     let (proposal, approvals) = pending.enough(needed)?;
     let appended: Appended = api.post_with(&["v1", "mesh"], &force, &Amendment { proposal, approvals }).await?;

@@ -3,7 +3,7 @@
 use clap::Args;
 use godwit_api::view::{
     ChangeFleet, FailureAction, FleetChanged, FleetOptions, FleetState, FleetView, RevisionOutcome, RolloutOptions,
-    UpdateOrder,
+    SlotState, UpdateOrder,
 };
 use godwit_project::client::ApiClient;
 use godwit_project::client::fleets::{self, Followed, STALL, Wait};
@@ -76,11 +76,11 @@ impl PolicyArgs {
     }
 }
 
-/// The flag that ends a command before its rollout.
+/// The flag that ends a command before its outcome is known.
 #[derive(Args, Clone, Copy, Debug, Default)]
 pub struct WaitArgs {
-    /// Return once two sites keep a fleet's change; the rollout goes on
-    #[arg(long, help_heading = HEADING)]
+    /// Return once a container has started, or two sites keep a fleet's change; the rollout goes on
+    #[arg(long)]
     pub no_wait: bool,
 }
 
@@ -100,7 +100,20 @@ pub(crate) async fn carry_out(
     let Followed { fleet, failure } =
         fleets::follow(api, &changed.fleet, Wait { until_kept: wait.no_wait, stall: STALL }, out).await?;
     let outcome = if fleet.revision == changed.fleet.revision { changed.outcome } else { RevisionOutcome::RolledBack };
+    let failure = failure.or_else(|| unreached(&fleet, request).filter(|_| !wait.no_wait));
     Ok((FleetChanged { fleet, outcome, ..changed }, failure))
+}
+
+/// The failure of a change that has not reached the members at silent sites.
+fn unreached(fleet: &FleetView, request: &ChangeFleet) -> Option<CliError> {
+    let silent = fleet.slots.iter().filter(|slot| slot.state == SlotState::Silent);
+    let behind = silent.filter(|slot| request.stopped.is_some() || slot.revision != Some(fleet.revision));
+    let names = behind.map(|slot| slot.name.as_str()).collect::<Vec<_>>().join(", ");
+    (!names.is_empty()).then(|| CliError::Input {
+        what: format!("the fleet {}", fleet.name),
+        reason: format!("the change has not reached {names}"),
+        remedy: "a silent site catches up when it is back; `--no-wait` does not wait for that".to_owned(),
+    })
 }
 
 /// As [`carry_out`], and prints the result.

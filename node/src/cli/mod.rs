@@ -21,6 +21,7 @@ mod container_text;
 mod drain_report;
 mod drained_volumes;
 mod draining;
+mod first_second;
 mod fleet_changes;
 mod founding;
 #[cfg(target_env = "gnu")]
@@ -67,7 +68,7 @@ const SHUTDOWN_WAIT: Duration = Duration::from_secs(1);
 pub fn main() -> ExitCode {
     godwit_containers::systemd::watchdog::take_variables();
     let cli = Cli::parse();
-    let json = cli.json;
+    let (json, only_prints) = (cli.json, only_prints(&cli.command));
     if let Some(ended) = helper(&cli.command) {
         return ended;
     }
@@ -82,13 +83,52 @@ pub fn main() -> ExitCode {
     };
     let ended = match runtime.block_on(run(cli)) {
         Ok(()) => ExitCode::SUCCESS,
-        // The reader closed the pipe, as `head` does.
-        Err(failure) if failure.is_broken_pipe() => ExitCode::SUCCESS,
+        // The reader closed the pipe, as `head` does. Any other command may have had more to do, or a failure to report.
+        Err(failure) if failure.is_broken_pipe() && only_prints => ExitCode::SUCCESS,
         Err(CliError::Exit(code)) => ExitCode::from(code),
         Err(failure) => failed(&failure, json),
     };
     runtime.shutdown_timeout(SHUTDOWN_WAIT);
     ended
+}
+
+/// Whether a command changes nothing and gives no verdict, so that its reader may leave early.
+const fn only_prints(command: &Command) -> bool {
+    use commands::disk::AsideCommand;
+    use commands::image::ImageCommand;
+    use commands::stored_backups::BackupCommand;
+    use commands::volumes::VolumeCommand;
+    use manage::ManageCommand as Manage;
+    matches!(
+        command,
+        Command::Status
+            | Command::Sites(_)
+            | Command::Ps(_)
+            | Command::Logs(_)
+            | Command::Log(_)
+            | Command::Events
+            | Command::Offers
+            | Command::Timeline(_)
+            | Command::Explain(_)
+            | Command::Availability
+            | Command::Clusters
+            | Command::Df(_)
+            | Command::Config(_)
+            | Command::Whoami
+            | Command::Completions(_)
+            | Command::Aside(AsideCommand::List(_) | AsideCommand::Log(_))
+            | Command::Member(member::MemberCommand::List | member::MemberCommand::Pending { .. })
+            | Command::Mesh(mesh::MeshCommand::Show)
+            | Command::Manage(
+                Manage::History(_)
+                    | Manage::Fleets(_)
+                    | Manage::Inspect(_)
+                    | Manage::Stats(_)
+                    | Manage::Image(ImageCommand::List(_))
+                    | Manage::Volume(VolumeCommand::List(_))
+                    | Manage::Backup(BackupCommand::List { .. })
+            )
+    )
 }
 
 /// Runs a hidden helper command, single-threaded and without the async runtime to keep the process small.

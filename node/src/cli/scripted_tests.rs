@@ -116,6 +116,42 @@ async fn a_handoff_whose_outcome_is_unknown_does_not_keep_the_rest_of_its_projec
     assert!(outcome.error.unwrap().contains("1 handoff(s) of the project failed"));
 }
 
+#[tokio::test]
+async fn a_move_that_its_container_has_not_survived_is_a_failure() {
+    let script = |request: &str, before| {
+        let mut answer = shop(request)?;
+        if request.starts_with("GET /v1/offers/") {
+            (answer["carries_memory"], answer["restarts"]) = (true.into(), false.into());
+        } else if request == "GET /v1/containers" && before > 0 {
+            answer[0]["ending"] = json!({
+                "cause": "interrupted", "label": "", "is_problem": true, "crash_loop": false, "failures": 1, "summary": "",
+            });
+        }
+        Ok(answer)
+    };
+    assert!(typed("migrate shop", script).await.error.unwrap().contains("of the project failed"));
+    assert_eq!(typed("migrate shop --no-wait", script).await.error, None);
+}
+
+#[tokio::test]
+async fn a_reboot_fails_if_it_has_restarted_a_container_or_left_a_site_out() {
+    let script = |outcome: &'static str| {
+        move |request: &str, _: usize| {
+            let site = json!({ "site": fake::status().site, "name": "porto", "state": "rebooted", "losses": "some" });
+            let outcomes = [json!({ "container": fake::containers()[0].container, "name": "cam", "outcome": outcome })];
+            Ok(match request.rsplit('/').next().unwrap() {
+                "reboots" => json!({ "sites": [site], "notes": [] }),
+                "drain" => json!({ "on": false, "finished": true, "outcomes": outcomes, "connections": [] }),
+                "sites" => json!(fake::sites()),
+                _ => json!([]),
+            })
+        }
+    };
+    assert_eq!(typed("reboot", script("asleep")).await.error, None);
+    assert!(typed("reboot", script("stopped")).await.error.unwrap().contains("lost their memory: cam at porto"));
+    assert!(typed("reboot --all", script("asleep")).await.error.unwrap().contains("left out: faro"));
+}
+
 /// The project `shop`, in which `cam` depends on `redis`, and `cam2` is a job that is on its schedule. `redis` refuses all else.
 fn shop_with_job(request: &str, _: usize) -> Answer {
     let (mut all, schedule) = (fake::containers(), json!("@daily"));

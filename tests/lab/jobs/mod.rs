@@ -100,7 +100,7 @@ fn a_job_runs_once_for_each_time_across_a_move_a_cut_and_the_change_to_summer_ti
         Ok(())
     })?;
     apply(first, "30 2 * * * Europe/Berlin", &format!("{COUNT}; exit 3"))?;
-    first.say(&["start", "shop-nightly"])?;
+    first.say(&["start", "shop-nightly", "--no-wait"])?;
     ensure!(counted(&mesh, second, "shop-nightly")?.results() == ["completed", "crashed"]);
     mesh.until("health names the failed run", LONG, |_| first.complains("shop-nightly at s2 crashed with exit code 3"))
 }

@@ -89,7 +89,15 @@ pub async fn abandon(api: &ApiClient, args: AbandonArgs, out: Out) -> Result<(),
         "warning: if {} is only switched off, it starts its own copies when it boots without an uplink",
         args.site
     ));
-    amendments::amend(api, MeshChange::Abandon { site, restart: args.restart }, args.force, args.delivery, out).await
+    amendments::amend(api, MeshChange::Abandon { site, restart: args.restart }, args.force, args.delivery, out).await?;
+    if args.delivery.print || args.delivery.no_wait {
+        return Ok(());
+    }
+    let after: Vec<ContainerView> = api.retrying().get(&["v1", "containers"], &[]).await?;
+    match &after.iter().filter(|one| one.owner == site).collect::<Vec<_>>()[..] {
+        [] => Ok(()),
+        left => Err(CliError::Verdict(format!("these still belong to {}: {}", args.site, names(left)))),
+    }
 }
 
 /// The ledger starts no group anew that would get empty volumes. One of earlier rules does, and the user is warned.

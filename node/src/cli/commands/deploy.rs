@@ -30,6 +30,7 @@ use godwit_protocol::device::GPU;
 use godwit_protocol::fleet::MAX_REPLICAS;
 use godwit_protocol::{Bytes, ClientId, MilliCpu, Millis};
 
+use crate::cli::first_second;
 use crate::cli::fleet_changes::{self, HEADING, PolicyArgs, WaitArgs};
 
 /// Arguments of `godwit deploy`.
@@ -45,7 +46,9 @@ Examples:
   godwit deploy --operators own --require region=north redis:7
   godwit deploy --profile camera registry.example/cam:2
   godwit deploy --stateless --memory 64m nginx:1.29
-  godwit deploy --client car-7 --max-delay 50ms driving-assistant:1")]
+  godwit deploy --client car-7 --max-delay 50ms driving-assistant:1
+
+Exit code 1 if the container fails in its first second. It stays deployed, so that `godwit logs` shows why.")]
 pub struct DeployArgs {
     /// The image reference
     pub image: String,
@@ -298,6 +301,9 @@ pub async fn deploy(api: &ApiClient, args: DeployArgs, out: Out) -> Result<(), C
         format!("{}  {}  at {}\n", container.container, container.name, container.address)
     })?;
     warn_if_too_large(api, &container, out).await;
+    if !wait.no_wait && container.schedule.is_none() {
+        first_second::watch(api, &container, None).await?;
+    }
     Ok(())
 }
 

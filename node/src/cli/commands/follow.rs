@@ -45,7 +45,12 @@ pub async fn follow(args: &FollowArgs, config: Option<&Path>, out: Out) -> Resul
     let mut on_progress = |at: &Followed| shown.set_message(progress_text(at));
     let followed = observer::follow_accepting(config, args.until, args.accept.accepted(), &mut on_progress).await;
     bar.finish_and_clear();
-    out.show(&followed.map_err(failed)?, followed_text)
+    let followed = followed.map_err(failed)?;
+    out.show(&followed, followed_text)?;
+    match args.until.filter(|until| followed.height < *until) {
+        Some(until) => Err(CliError::Verdict(format!("stopped before block {until}; run the command again to go on"))),
+        None => Ok(()),
+    }
 }
 
 /// Follows the ledger until a signal stops it or the block at height `until` is stored.

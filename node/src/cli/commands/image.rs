@@ -66,8 +66,11 @@ pub async fn run(api: &ApiClient, command: ImageCommand, out: Out) -> Result<(),
             let list: StoredImageList = api.get(&["v1", "images", "stored"], &query).await?;
             out.show(&list, |list| listing(list, api.answered_at()))?;
             list.sites.iter().filter_map(summary).for_each(|line| out.remark(&line));
-            notes(&list).chain(failures(&list)).for_each(|line| out.remark(&line));
-            Ok(())
+            notes(&list).for_each(|line| out.remark(&line));
+            if list.failed.is_empty() {
+                return Ok(());
+            }
+            Err(CliError::Verdict(format!("the list is incomplete: {}", failures(&list).collect::<Vec<_>>().join("; "))))
         }
         ImageCommand::Rm { images, at: AtSites { site, all_sites }, dry_run } => {
             let requests = images

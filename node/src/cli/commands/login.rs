@@ -3,11 +3,12 @@
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use godwit_api::error::Kind;
 use godwit_api::view::{AuthView, IdentityView, NewToken, OidcDevice, OidcPoll, OidcPolled, TokenLogin};
 use godwit_project::client::ApiClient;
 use godwit_project::client::login::{Pin, SavedLogin};
 use godwit_project::terminal::endpoint::Endpoint;
-use godwit_project::terminal::error::CliError;
+use godwit_project::terminal::error::{ApiError, CliError};
 use godwit_project::terminal::input::{ask, read_password};
 use godwit_project::terminal::output::Out;
 use godwit_project::terminal::output::table::{fields, or_dash};
@@ -115,11 +116,20 @@ async fn confirm_certificate(endpoint: &Endpoint) -> Result<Option<String>, CliE
 /// `godwit logout`.
 pub async fn logout(out: Out) -> Result<(), CliError> {
     let (Some(login), Some(path)) = (SavedLogin::load()?, SavedLogin::path()) else { return out.done("not logged in") };
-    if let Err(error) = ApiClient::logged_in(&login)?.act(Method::DELETE, &["v1", "tokens", &login.token_id], &[]).await
-    {
-        out.remark(&format!("warning: the token {} was not revoked: {error}", login.token_id));
-    }
+    let revoked = ApiClient::logged_in(&login)?.act(Method::DELETE, &["v1", "tokens", &login.token_id], &[]).await;
     std::fs::remove_file(&path).map_err(CliError::file("remove", &path))?;
+    match revoked {
+        Ok(()) => {}
+        // The token has expired, or was revoked before.
+        Err(ApiError::Refused(problem)) if matches!(problem.kind, Kind::Unauthorized | Kind::NotFound) => {}
+        Err(error) => {
+            return Err(CliError::Part {
+                what: "this machine has forgotten the token, but it is still valid",
+                source: error.into(),
+                remedy: Some(format!("run `godwit token revoke {}` at {}", login.token_id, login.url)),
+            });
+        }
+    }
     out.done(&format!("logged out of {}", login.url))
 }
 

@@ -61,8 +61,7 @@ pub async fn logs(api: &ApiClient, args: &LogsArgs, out: Out) -> Result<(), CliE
             incomplete.push(source.name);
         }
     }
-    // A fleet's members may be away in normal operation.
-    if incomplete.is_empty() || matches!(subject, Subject::Fleet { .. }) {
+    if incomplete.is_empty() {
         return Ok(());
     }
     Err(CliError::Verdict(format!("these logs are incomplete: {}", incomplete.join(", "))))

@@ -123,7 +123,7 @@ pub async fn upgrade(api: &ApiClient, args: &UpgradeArgs, out: Out) -> Result<()
     // A site of an earlier release proposes its own newest rules. The validator checks the sites for those.
     let is_lower = |change: &MeshChange| matches!(change, MeshChange::Upgrade { rules } if *rules < mesh.newest_rules);
     if let Some(pending) = received.take_if(|pending| is_lower(&pending.proposal.change)) {
-        return advance(api, &mesh, pending, args.force, out).await;
+        return advance(api, &mesh, pending, args.force, None, out).await;
     }
     let (blocking, idle): (Vec<_>, Vec<_>) = mesh.outdated.iter().cloned().partition(|site| site.needed);
     for site in idle.iter().chain(blocking.iter().filter(|_| args.force)) {
@@ -146,13 +146,14 @@ pub async fn upgrade(api: &ApiClient, args: &UpgradeArgs, out: Out) -> Result<()
     }
     let change = MeshChange::Upgrade { rules: mesh.newest_rules };
     if received.is_none() && args.delivery.is_sent(api).await? {
-        return proposals::send(api, ProposedChange::Mesh(change), args.force, out).await;
+        return proposals::send(api, ProposedChange::Mesh(change), args.force, args.delivery, out).await;
     }
+    let delivery = received.is_none().then_some(args.delivery);
     let pending = received.unwrap_or_else(|| propose(&mesh, change));
     if !matches!(pending.proposal.change, MeshChange::Upgrade { .. }) {
         return Err(bad("FILE", "it proposes no upgrade: `godwit mesh approve` takes it".to_owned()));
     }
-    advance(api, &mesh, pending, args.force, out).await
+    advance(api, &mesh, pending, args.force, delivery, out).await
 }
 
 /// One warning for the vehicles that are too old, and one for those whose version is unknown.
@@ -179,7 +180,7 @@ pub async fn run(api: &ApiClient, command: MeshCommand, out: Out) -> Result<(), 
         MeshCommand::Show => return out.show(&view(api).await?, mesh_text),
         MeshCommand::Approve { files, force } => {
             let pending = PendingApproval::read(&files)?;
-            return advance(api, &view(api).await?, pending, force, out).await;
+            return advance(api, &view(api).await?, pending, force, None, out).await;
         }
         MeshCommand::SetTimeBack { delivery } => {
             return amend(api, MeshChange::SetTimeBack, false, delivery, out).await;

@@ -78,7 +78,9 @@ async fn propose(api: &ApiClient, container: &str, force: bool, out: Out) -> Res
             found.name
         ));
         let container = found.group.map_or(found.container, |group| group.leader);
-        return amendments::amend(api, MeshChange::Reclaim { container }, force, Delivery::default(), out).await;
+        let print = !Delivery::default().is_sent(api).await?;
+        let delivery = Delivery { print, ..Delivery::default() };
+        return amendments::amend(api, MeshChange::Reclaim { container }, force, delivery, out).await;
     }
     let offer = found.offer.ok_or_else(|| bad(container, "it has no handoff in progress".to_owned()))?;
     let proposal = ReclaimApproval { offer, epoch: found.epoch };

@@ -36,7 +36,7 @@ pub fn measure(mesh: &Mesh, cell: &Cell, count: u32) -> Result<Run> {
     let container = format!("--name single$n --memory 16m --cpus 0.02 {IMAGE}");
     let docker_run_ms = one_by_one(&format!("docker run --detach {container} record --file /values"))?;
     let docker_rm_ms = one_by_one("docker rm --force single$n")?;
-    let single_deploy_ms = one_by_one(&format!("godwit deploy {container} -- record --file /values"))?;
+    let single_deploy_ms = one_by_one(&format!("godwit deploy --no-wait {container} -- record --file /values"))?;
     one_by_one("godwit rm --force single$n")?;
     let total_ms = each(&["drain", "--wait"])?;
 

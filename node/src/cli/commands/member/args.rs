@@ -74,7 +74,7 @@ Find the cause first: two machines with one key, or a data directory restored fr
     /// Create a new key for this site and propose that it replace the old one
     #[command(after_help = "\
 Examples:
-  godwit member rotate > proposal.json
+  godwit member rotate --print > proposal.json
   godwit member rotate --finish
 
 Run it on the site itself; it writes the new key beside the old one. When the change commits, the site restarts with the

@@ -37,7 +37,7 @@ pub async fn run(
         MemberCommand::Promote(PromoteArgs { site: Some(site), force, delivery, .. }) => {
             change(&api()?, MemberAction::Promote, &ProposeArgs { site, force, delivery }, out).await
         }
-        MemberCommand::Promote(args) => pending::promote(&api()?, args.yes, out).await,
+        MemberCommand::Promote(args) => pending::promote(&api()?, args.yes, args.delivery, out).await,
         MemberCommand::Demote(args) => change(&api()?, MemberAction::Demote, &args, out).await,
         MemberCommand::Remove(args) => change(&api()?, MemberAction::Remove, &args, out).await,
         MemberCommand::Readmit(args) => change(&api()?, MemberAction::Readmit, &args, out).await,
@@ -197,14 +197,15 @@ async fn propose(api: &ApiClient, change: Change, force: bool, delivery: Deliver
     let status: StatusView = api.get(&["v1", "status"], &[]).await?;
     let what = review(api, &change, &members, force, out).await?;
     if delivery.is_sent(api).await? {
-        return proposals::send(api, ProposedChange::Membership(change), force, out).await;
+        return proposals::send(api, ProposedChange::Membership(change), force, delivery, out).await;
     }
     out.remark(&format!(
         "proposed: {what}\nhave {} validators approve it: `godwit member approve FILE`, then `submit` their output",
         members.approvals_needed
     ));
     let proposal = Proposal { epoch: members.epoch, change };
-    out.json_line(&PendingApproval { what, mesh: status.mesh, proposal, approvals: Vec::new() })
+    out.json_line(&PendingApproval { what, mesh: status.mesh, proposal, approvals: Vec::new() })?;
+    delivery.judge_printed()
 }
 
 /// Describes a change and prints its warnings. Without `force`, fails if this site sees no quorum after it.

@@ -1,7 +1,5 @@
 //! `godwit member pending`, `approve ID`, `reject` and `promote --auto`: the proposals that travel through the mesh.
 
-use std::time::Duration;
-
 use godwit_api::error::Kind;
 use godwit_api::view::{ProposalState, ProposalView, SiteView, StatusView};
 use godwit_deadline::scaled;
@@ -13,10 +11,7 @@ use godwit_project::terminal::output::table::{or_dash, short, table};
 use godwit_protocol::record::membership::Role;
 
 use crate::cli::members::members;
-use crate::cli::proposals::{ANSWER_WAIT, report, settled, state_text, without_count};
-
-/// A member must have caught up before it is promoted.
-const PROMOTION_WAIT: Duration = Duration::from_secs(30);
+use crate::cli::proposals::{ANSWER_WAIT, Delivery, settled, state_text, without_count};
 
 /// `godwit member pending`.
 pub async fn pending(api: &ApiClient, all: bool, out: Out) -> Result<(), CliError> {
@@ -45,13 +40,16 @@ pub async fn pending(api: &ApiClient, all: bool, out: Out) -> Result<(), CliErro
 pub async fn decide(api: &ApiClient, id: &str, approves: bool, out: Out) -> Result<(), CliError> {
     let decided = api.post(&["v1", "proposals", id, if approves { "approve" } else { "reject" }], &()).await?;
     if approves {
-        return report(&settled(api, decided, scaled(ANSWER_WAIT), out).await?, out);
+        // This site's approval is all that the command gives.
+        let approved = settled(api, decided, scaled(ANSWER_WAIT), out).await?;
+        Delivery { no_wait: true, ..Delivery::default() }.judge(&approved)?;
+        return out.show(&approved, state_text);
     }
     out.show(&decided, |decided| format!("this site has rejected: {}\n", decided.what))
 }
 
 /// `godwit member promote --auto`.
-pub async fn promote(api: &ApiClient, yes: bool, out: Out) -> Result<(), CliError> {
+pub async fn promote(api: &ApiClient, yes: bool, delivery: Delivery, out: Out) -> Result<(), CliError> {
     let own = api.get::<StatusView>(&["v1", "status"], &[]).await?.operator;
     let candidates: Vec<SiteView> = match api.get(&["v1", "validators", "candidates"], &[]).await {
         // A site of an older release lacks the route.
@@ -73,12 +71,10 @@ pub async fn promote(api: &ApiClient, yes: bool, out: Out) -> Result<(), CliErro
         }
     }
     let proposed: Vec<ProposalView> = api.post(&["v1", "validators", "promote"], &()).await?;
-    let (mut outcomes, mut wait) = (Vec::new(), scaled(PROMOTION_WAIT));
+    let mut outcomes = Vec::new();
     for proposal in proposed {
-        let outcome = settled(api, proposal, wait, out).await?;
-        if outcome.state == ProposalState::Pending {
-            wait = Duration::from_millis(100);
-        }
+        let outcome = delivery.await_end(api, proposal, out).await?;
+        delivery.judge(&outcome)?;
         outcomes.push(outcome);
     }
     if out.json || outcomes.is_empty() {

@@ -6,7 +6,7 @@ mod services;
 
 use clap::Args;
 use godwit_api::error::{ApiProblem, Kind};
-use godwit_api::view::{ChangeFleet, FleetView};
+use godwit_api::view::{ChangeFleet, ContainerView, FleetView};
 use godwit_options::error::chain;
 use godwit_project::client::{ApiClient, fleets};
 use godwit_project::terminal::error::{ApiError, CliError};
@@ -15,6 +15,7 @@ use indicatif::ProgressFinish;
 use reqwest::Method;
 
 use crate::cli::container_text::done;
+use crate::cli::first_second;
 use crate::cli::fleet_changes::{WaitArgs, carry_out};
 use crate::cli::several::Failures;
 use crate::cli::subjects::{self, ScopeArgs, Subject};
@@ -26,7 +27,8 @@ Examples:
   godwit start shop
 
 A container restarts from its entrypoint and keeps its files. A project starts in the order of `depends_on`.
-Its jobs only return to their schedules, and its completed one-shot services stay as they are.";
+Its jobs only return to their schedules, and its completed one-shot services stay as they are.
+Exit code 1 if a container fails in its first second.";
 
 /// The end of `godwit stop --help`.
 pub const STOP_EXAMPLES: &str = "\
@@ -53,6 +55,8 @@ pub struct NameArgs {
     containers: Vec<String>,
     #[command(flatten)]
     scope: ScopeArgs,
+    #[command(flatten)]
+    wait: WaitArgs,
 }
 
 /// One of the three commands.
@@ -91,11 +95,11 @@ pub async fn run(api: &ApiClient, verb: Verb, args: &NameArgs, out: Out) -> Resu
                 if hides_project {
                     out.remark(&format!("note: {name} is a container; `--all` {}s the project {name}", verb.name()));
                 }
-                change_container(api, verb, &key, name, out).await
+                change_container(api, verb, &key, name, args.wait, out).await
             }
-            Ok(Subject::Fleet { fleet, .. }) => change_fleet(api, verb, &fleet, verb == Verb::Start, out).await,
+            Ok(Subject::Fleet { fleet, .. }) => change_fleet(api, verb, &fleet, verb == Verb::Start, args.wait, out).await,
             Ok(Subject::Project(parts)) => {
-                project::change(api, verb, &parts, &mut failures, out).await?;
+                project::change(api, verb, &parts, &mut failures, args.wait, out).await?;
                 continue;
             }
             Err(error) => Err(error),
@@ -107,9 +111,17 @@ pub async fn run(api: &ApiClient, verb: Verb, args: &NameArgs, out: Out) -> Resu
     failures.finish()
 }
 
-async fn change_container(api: &ApiClient, verb: Verb, key: &str, name: &str, out: Out) -> Result<(), ApiError> {
+/// Changes a container, and watches the first second of one that it starts.
+async fn change_container(api: &ApiClient, verb: Verb, key: &str, name: &str, wait: WaitArgs, out: Out) -> Result<(), ApiError> {
     let _bar = out.progress(&format!("{} {name}", verb.name())).with_finish(ProgressFinish::AndClear);
-    api.act(Method::POST, &["v1", "containers", key, verb.name()], &[]).await
+    // If the container cannot be read, the change itself says why.
+    let before: Option<ContainerView> =
+        if verb == Verb::Stop || wait.no_wait { None } else { api.get(&["v1", "containers", key], &[]).await.ok() };
+    api.act(Method::POST, &["v1", "containers", key, verb.name()], &[]).await?;
+    match before {
+        Some(before) => first_second::watch(api, &before, before.ending.as_ref()).await,
+        None => Ok(()),
+    }
 }
 
 /// Changes a fleet, and waits for its members. With `runs_jobs`, each member that is a job gets a run.
@@ -118,6 +130,7 @@ async fn change_fleet(
     verb: Verb,
     fleet: &FleetView,
     runs_jobs: bool,
+    wait: WaitArgs,
     out: Out,
 ) -> Result<(), ApiError> {
     if verb != Verb::Stop {
@@ -125,7 +138,7 @@ async fn change_fleet(
     }
     let request =
         ChangeFleet { stopped: Some(verb == Verb::Stop), restart: verb == Verb::Restart, ..ChangeFleet::default() };
-    let changed = carry_out(api, Some(fleet), &request, WaitArgs::default(), out).await;
+    let changed = carry_out(api, Some(fleet), &request, wait, out).await;
     changed.and_then(|(_, failure)| failure.map_or(Ok(()), Err)).map_err(|failure| {
         ApiError::Refused(ApiProblem { kind: Kind::Failed, error: chain(&failure), remedy: failure.remedy() })
     })

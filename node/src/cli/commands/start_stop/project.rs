@@ -16,6 +16,7 @@ use super::readiness::await_goal;
 use super::services::{Service, Unit, stages};
 use super::{Verb, change_container, change_fleet};
 use crate::cli::container_text::done;
+use crate::cli::fleet_changes::WaitArgs;
 use crate::cli::several::Failures;
 use crate::cli::subjects::Parts;
 
@@ -27,12 +28,13 @@ pub(super) async fn change(
     verb: Verb,
     project: &Parts,
     failures: &mut Failures,
+    wait: WaitArgs,
     out: Out,
 ) -> Result<(), CliError> {
     failures.name_each();
     let stages = stages(services(api, verb, project, failures).await?, verb);
     for some in stages.iter().flat_map(|stage| stage.chunks(AT_ONCE)) {
-        let changes = some.iter().map(|service| change_service(api, verb, service, goal(service, &stages), out));
+        let changes = some.iter().map(|service| change_service(api, verb, service, goal(service, &stages), wait, out));
         for (service, answer) in some.iter().zip(join_all(changes).await) {
             if let Some(made) = failures.check(service.name, answer)? {
                 done(out, service.name, made.map_or("unchanged", Verb::participle))?;
@@ -87,11 +89,12 @@ async fn change_service(
     verb: Verb,
     service: &Service<'_>,
     goal: Option<Condition>,
+    wait: WaitArgs,
     out: Out,
 ) -> Result<Option<Verb>, ApiError> {
     let Some(verb) = service.verb(verb) else { return Ok(None) };
     let view = match service.unit {
-        Unit::Fleet(fleet) => return change_fleet(api, verb, fleet, false, out).await.map(|()| Some(verb)),
+        Unit::Fleet(fleet) => return change_fleet(api, verb, fleet, false, wait, out).await.map(|()| Some(verb)),
         Unit::Container(view) => view,
     };
     // This site may not have heard of a recent start or stop, so the container's own site decides whether it needs a start.
@@ -103,7 +106,9 @@ async fn change_service(
             return Ok(None);
         }
     }
-    let made = match change_container(api, verb, &id, &view.name, out).await {
+    // The wait for a goal also shows a failure.
+    let wait = WaitArgs { no_wait: wait.no_wait || goal.is_some() };
+    let made = match change_container(api, verb, &id, &view.name, wait, out).await {
         Ok(()) => Some(verb),
         Err(error) if verb == Verb::Start && is_running_already(&error) => None,
         Err(error) => return Err(error),
