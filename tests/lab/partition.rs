@@ -53,6 +53,24 @@ fn a_container_stands_while_the_source_is_silent_that_has_part_of_its_memory() -
     workload.check(&before)
 }
 
+#[test]
+fn migrate_fails_if_the_container_has_lost_its_memory_with_its_source() -> Result<()> {
+    let mesh = Mesh::in_lab(4, &["--rate", "100mbit"], &Settings::usual())?;
+    let (source, target, asking) = (mesh.node(1), mesh.node(2), mesh.node(4));
+    mesh.deploy(source, asking, &Load::new("halved", 256).with("--mode", "post-copy"))?;
+    let events = mesh.events(target)?;
+    std::thread::scope(|scope| {
+        let migrate = scope.spawn(|| asking.say(&["migrate", "halved", "--to", "s2", "--wait"]));
+        events.until(Moment::Committed("received"), LONG).map_err(|why| mesh.explained(why))?;
+        mesh.until("it runs at its target", LONG, |_| target.site().shell("docker ps --quiet | grep ."))?;
+        source.power_off()?;
+        mesh.until("it can be stopped", LONG, |_| target.say(&["stop", "halved"]))?;
+        let outcome = migrate.join().expect("no panic").map_err(|why| format!("{why:#}"));
+        ensure!(outcome.as_ref().is_err_and(|why| why.contains("has lost its memory")), "{outcome:?}");
+        Ok(())
+    })
+}
+
 /// The profile that chose the mode says so. What is left of it is nobody's but its operator's.
 #[test]
 fn what_only_a_lost_source_had_is_lost_and_the_container_can_be_removed() -> Result<()> {

@@ -55,7 +55,8 @@ fn a_clouds_notice_begins_a_drain_whose_earliest_deadline_lasts_until_it_is_ende
         ensure!(report["finished"] == true && expected.contains(&seconds_left(&report)?), "{cloud}: {report}");
     }
     node.stop().and_then(|()| node.start())?;
-    let later = mesh.until("it has started", LONG, |_| node.ask::<Value>(&["drain", "--deadline", "1h", "--no-wait"]))?;
+    let later =
+        mesh.until("it has started", LONG, |_| node.ask::<Value>(&["drain", "--deadline", "1h", "--no-wait"]))?;
     ensure!(seconds_left(&later)? < 30, "{later}");
     node.say(&["drain", "--off"])?;
     ensure!(node.say(&["drain", "--deadline", "25h"]).is_err_and(|why| format!("{why:#}").contains("to 1 day")));

@@ -247,7 +247,8 @@ impl Change {
     /// When one refuses.
     pub fn approved(mut self, validators: &[Node]) -> Result<Self> {
         let first = validators.first().context("no validators")?;
-        let verb: Vec<&str> = ["member"].into_iter().chain(self.verb.iter().map(String::as_str)).chain(["--print"]).collect();
+        let verb: Vec<&str> =
+            ["member"].into_iter().chain(self.verb.iter().map(String::as_str)).chain(["--print"]).collect();
         self.petition = first.say(&verb)?;
         let members: Members = first.ask(&["member", "list"])?;
         for node in validators.iter().take(members.approvals_needed) {

@@ -206,7 +206,8 @@ impl Mesh {
         // Room for the program, its stacks and its file besides what it holds on purpose.
         let limit = format!("{}m", load.memory_mb + 32);
         let cpus = format!("{}.{:03}", load.cpu_m / 1000, load.cpu_m % 1000);
-        let mut arguments = vec!["deploy", IMAGE, "--name", load.name, "--cpus", &cpus, "--memory", &limit, "--no-wait"];
+        let mut arguments =
+            vec!["deploy", IMAGE, "--name", load.name, "--cpus", &cpus, "--memory", &limit, "--no-wait"];
         arguments.extend(load.options.iter().map(String::as_str));
         let (dirty, layer, log) = (load.dirty_mb_s.to_string(), load.layer_mb.to_string(), load.log_mb.to_string());
         arguments.extend(["--", "--memory-mb", &memory, "--shared-mb", &shared, "--dirty-mb-per-s", &dirty]);
@@ -227,7 +228,9 @@ impl Mesh {
     pub fn offer(&self, from: &Node, container: &str, prefer: Option<&str>) -> Result<Offer> {
         let (path, request) = (format!("/v1/containers/{container}/migrate"), serde_json::json!({ "prefer": prefer }));
         // Not while an earlier handoff of it is being closed.
-        let offered: Offered = self.until("the container can be offered", LONG, |_| Ok(serde_json::from_value(from.post(&path, &request.to_string())?)?))?;
+        let offered: Offered = self.until("the container can be offered", LONG, |_| {
+            Ok(serde_json::from_value(from.post(&path, &request.to_string())?)?)
+        })?;
         self.until("the offer is in the ledger", LONG, |_| from.offer(&offered.offer))
     }
 

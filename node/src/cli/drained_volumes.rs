@@ -37,9 +37,7 @@ pub async fn remaining(
             answer => answer?,
         };
         let texts: Vec<String> = left.iter().map(text).collect();
-        if left.iter().all(|one| one.must_stay)
-            || begun.elapsed() >= wait
-        {
+        if left.iter().all(|one| one.must_stay) || begun.elapsed() >= wait {
             return Ok((!left.is_empty()).then(|| texts.join(", ")));
         }
         for text in texts.into_iter().filter(|text| printed.insert(text.clone())) {

@@ -68,7 +68,8 @@ impl Delivery {
         Err(CliError::Input {
             what: "the change is not made".to_owned(),
             reason: "this site has no operator, so it has only printed the proposal".to_owned(),
-            remedy: "collect the approvals, or pass `--send`; with `--print` the printed proposal is a success".to_owned(),
+            remedy: "collect the approvals, or pass `--send`; with `--print` the printed proposal is a success"
+                .to_owned(),
         })
     }
 }
@@ -78,7 +79,13 @@ pub async fn propose(api: &ApiClient, action: ProposedChange, force: bool) -> Re
 }
 
 /// Sends a proposal, and waits for its outcome.
-pub async fn send(api: &ApiClient, action: ProposedChange, force: bool, delivery: Delivery, out: Out) -> Result<(), CliError> {
+pub async fn send(
+    api: &ApiClient,
+    action: ProposedChange,
+    force: bool,
+    delivery: Delivery,
+    out: Out,
+) -> Result<(), CliError> {
     let proposal = delivery.await_end(api, propose(api, action, force).await?, out).await?;
     delivery.judge(&proposal)?;
     out.show(&proposal, state_text)

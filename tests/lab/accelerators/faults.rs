@@ -52,7 +52,8 @@ fn after_move_runs_wherever_the_container_goes_on_after_a_kill_at_any_step() -> 
             sites.status("worker", &status)?;
         }
         sites.says(&format!("godwit exec worker -- sh -c ': >/{mark}'"), "")?;
-        let Offered { offer } = sites.0.until("it is offered", LONG, |_| source.ask(&["migrate", "worker", "--no-wait"]))?;
+        let Offered { offer } =
+            sites.0.until("it is offered", LONG, |_| source.ask(&["migrate", "worker", "--no-wait"]))?;
         sites.0.until("the hook hangs", LONG, |_| node.site().shell("pgrep -fx 'sleep 99'"))?;
         node.kill().and_then(|()| node.start())?;
         sites.0.ended(source, &offer)?;

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use clap::Args;
-use godwit_api::view::{ContainerView, DependentConnections, DrainDeadline, DrainOutcome, DrainReport, DrainedContainer, Draining, SiteView};
+use godwit_api::view::{
+    ContainerView, DependentConnections, DrainDeadline, DrainOutcome, DrainReport, DrainedContainer, Draining, SiteView,
+};
 use godwit_project::client::ApiClient;
 use godwit_project::terminal::error::CliError;
 use godwit_project::terminal::input;

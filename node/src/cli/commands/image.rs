@@ -70,7 +70,10 @@ pub async fn run(api: &ApiClient, command: ImageCommand, out: Out) -> Result<(),
             if list.failed.is_empty() {
                 return Ok(());
             }
-            Err(CliError::Verdict(format!("the list is incomplete: {}", failures(&list).collect::<Vec<_>>().join("; "))))
+            Err(CliError::Verdict(format!(
+                "the list is incomplete: {}",
+                failures(&list).collect::<Vec<_>>().join("; ")
+            )))
         }
         ImageCommand::Rm { images, at: AtSites { site, all_sites }, dry_run } => {
             let requests = images

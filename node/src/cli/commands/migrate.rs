@@ -134,17 +134,17 @@ pub async fn migrate(api: &ApiClient, args: MigrateArgs, out: Out) -> Result<(),
     };
     let ended = EndedOffer::read(api, offer, args.site()).await.ok();
     let refusal = ended.as_ref().and_then(EndedOffer::refusal);
-            let (why, ended) = match args.to {
-                Some(_) => (refusal.unwrap_or(why), ended.map(EndedOffer::of_named_site)),
-                None => (why, ended.map(|ended| ended.offer)),
-            };
-            let mut remedy = ended.as_ref().and_then(remedies);
-            if let Some(remedy) = remedy.as_mut().filter(|_| ended.as_ref().is_some_and(is_unfit))
-                && let Ok(check) = api.get(&["v1", "containers", &container, "check"], &[]).await
-            {
-                remedy.extend(baseline_remedy(&check).map(|advice| format!("; {advice}")));
-            }
-            Err(CliError::Stayed { why, remedy })
+    let (why, ended) = match args.to {
+        Some(_) => (refusal.unwrap_or(why), ended.map(EndedOffer::of_named_site)),
+        None => (why, ended.map(|ended| ended.offer)),
+    };
+    let mut remedy = ended.as_ref().and_then(remedies);
+    if let Some(remedy) = remedy.as_mut().filter(|_| ended.as_ref().is_some_and(is_unfit))
+        && let Ok(check) = api.get(&["v1", "containers", &container, "check"], &[]).await
+    {
+        remedy.extend(baseline_remedy(&check).map(|advice| format!("; {advice}")));
+    }
+    Err(CliError::Stayed { why, remedy })
 }
 
 /// Waits for the end of a handoff; why the container stayed, if it did.

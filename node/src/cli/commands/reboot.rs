@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use clap::Args;
-use godwit_api::view::{ContainerView, DrainOutcome, OfferView, Reboot, RebootRound, RebootState, RebootView, SiteView};
+use godwit_api::view::{
+    ContainerView, DrainOutcome, OfferView, Reboot, RebootRound, RebootState, RebootView, SiteView,
+};
 use godwit_deadline::scaled;
 use godwit_project::client::ApiClient;
 use godwit_project::terminal::error::CliError;
@@ -93,7 +95,11 @@ pub async fn reboot(api: &ApiClient, args: RebootArgs, out: Out) -> Result<(), C
     if all {
         failures.extend(left_out(api, &round.sites).await?);
     }
-    if failures.is_empty() { Ok(()) } else { Err(CliError::Verdict(failures.join("; ").replace(char::is_control, " "))) }
+    if failures.is_empty() {
+        Ok(())
+    } else {
+        Err(CliError::Verdict(failures.join("; ").replace(char::is_control, " ")))
+    }
 }
 
 /// Names the containers that have lost their memory, because their site has stopped them for its reboot.

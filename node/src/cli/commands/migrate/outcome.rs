@@ -16,10 +16,12 @@ pub(super) async fn lost_memory(
         return Ok(None);
     }
     let after: Vec<ContainerView> = api.retrying().get(&["v1", "containers"], &[]).await?;
-    let has_run = |now: &&ContainerView| before.iter().any(|one| one.container == now.container && one.exit_code.is_none());
+    let has_run =
+        |now: &&ContainerView| before.iter().any(|one| one.container == now.container && one.exit_code.is_none());
     // A site reports only the endings since a container's arrival.
     let losses = after.iter().filter(|now| now.leader() == offer.container).filter(has_run).filter_map(|now| {
-        let ending = now.ending.as_ref().filter(|its| !matches!(its.cause, EndCause::Completed | EndCause::Unhealthy))?;
+        let ending =
+            now.ending.as_ref().filter(|its| !matches!(its.cause, EndCause::Completed | EndCause::Unhealthy))?;
         Some(format!("{} has lost its memory in the move to {}: it {}", now.name, now.owner_name, ending.summary))
     });
     let losses = losses.collect::<Vec<_>>().join("; ").replace(char::is_control, " ");

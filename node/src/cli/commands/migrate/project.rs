@@ -67,7 +67,8 @@ pub(super) async fn migrate(
         moves.push(result);
     }
     out.show(&moves, |moves| moves_table(moves, !args.no_wait))?;
-    let has_failed = |one: &&ProjectMove| one.loss.is_some() || one.stayed.as_deref().is_some_and(|why| why != IS_THERE);
+    let has_failed =
+        |one: &&ProjectMove| one.loss.is_some() || one.stayed.as_deref().is_some_and(|why| why != IS_THERE);
     match moves.iter().filter(has_failed).count() {
         0 => Ok(()),
         failures => {

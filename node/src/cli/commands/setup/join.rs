@@ -7,7 +7,9 @@ use clap::Args;
 use ed25519_dalek::SigningKey;
 use godwit_api::error::{ApiProblem, Kind};
 use godwit_config::storage::{genesis, json, operator, recoveries};
-use godwit_daemon::membership_wire::{ADMISSION_MAX, ALREADY_MEMBER, Admission, Application, Invitation, Token, Welcome, ask};
+use godwit_daemon::membership_wire::{
+    ADMISSION_MAX, ALREADY_MEMBER, Admission, Application, Invitation, Token, Welcome, ask,
+};
 use godwit_deadline::scaled;
 use godwit_net::invited::{CallError, call};
 use godwit_options::clock::now;
@@ -107,7 +109,8 @@ pub(super) async fn finish(
 }
 
 fn parse(token: &str) -> Result<Signed<Invitation>, CliError> {
-    let Token(signed) = token.parse().map_err(|bad| refused(&bad, "copy the whole line that `godwit invite` prints"))?;
+    let Token(signed) =
+        token.parse().map_err(|bad| refused(&bad, "copy the whole line that `godwit invite` prints"))?;
     Ok(signed)
 }
 
@@ -163,7 +166,8 @@ fn check_machine_is_free(files: &SiteFiles, invitation: &Invitation) -> Result<(
     let other = path.exists().then(|| genesis::load(path)).transpose()?;
     let Some(other) = other.filter(|other| other.mesh() != invitation.mesh) else { return Ok(()) };
     let key = operator::key_path(&files.config.key);
-    let key = key.exists().then(|| format!(". Unless {} goes too, the site joins as with `--independent`", key.display()));
+    let key =
+        key.exists().then(|| format!(". Unless {} goes too, the site joins as with `--independent`", key.display()));
     Err(refused(
         &format!("this machine has a site of another mesh, {}", other.body.name),
         &format!(

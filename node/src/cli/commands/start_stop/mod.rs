@@ -97,7 +97,9 @@ pub async fn run(api: &ApiClient, verb: Verb, args: &NameArgs, out: Out) -> Resu
                 }
                 change_container(api, verb, &key, name, args.wait, out).await
             }
-            Ok(Subject::Fleet { fleet, .. }) => change_fleet(api, verb, &fleet, verb == Verb::Start, args.wait, out).await,
+            Ok(Subject::Fleet { fleet, .. }) => {
+                change_fleet(api, verb, &fleet, verb == Verb::Start, args.wait, out).await
+            }
             Ok(Subject::Project(parts)) => {
                 project::change(api, verb, &parts, &mut failures, args.wait, out).await?;
                 continue;
@@ -112,7 +114,14 @@ pub async fn run(api: &ApiClient, verb: Verb, args: &NameArgs, out: Out) -> Resu
 }
 
 /// Changes a container, and watches the first second of one that it starts.
-async fn change_container(api: &ApiClient, verb: Verb, key: &str, name: &str, wait: WaitArgs, out: Out) -> Result<(), ApiError> {
+async fn change_container(
+    api: &ApiClient,
+    verb: Verb,
+    key: &str,
+    name: &str,
+    wait: WaitArgs,
+    out: Out,
+) -> Result<(), ApiError> {
     let _bar = out.progress(&format!("{} {name}", verb.name())).with_finish(ProgressFinish::AndClear);
     // If the container cannot be read, the change itself says why.
     let before: Option<ContainerView> =
