@@ -87,6 +87,14 @@ impl<'a> User<'a> {
     }
 }
 
+/// Has a container fill the disk, until its site has paused it.
+fn is_paused(user: &User<'_>, name: &str) -> Result<()> {
+    user.exec(name, &format!("echo '{GRAB}' >/job"))?;
+    user.mesh.until(&format!("{name} is paused"), LONG, |_| user.node.complains(&format!("{name} is paused")))?;
+    ensure!(user.node.container(name)?.state == "running", "it has lost its memory");
+    Ok(())
+}
+
 fn is_refused(answer: Result<String>, reason: &str) -> Result<()> {
     let said = format!("{:#}", answer.err().with_context(|| format!("it was not refused with `{reason}`"))?);
     ensure!(said.contains(reason), "{said}");
@@ -94,7 +102,8 @@ fn is_refused(answer: Result<String>, reason: &str) -> Result<()> {
 }
 
 /// Takes the whole disk at once, and then every block that becomes free.
-const GRAB: &str = "n=0; while :; do n=$((n+1)); fallocate -l 2G /data/grab$n 2>/dev/null; sleep 0.02; done";
+const GRAB: &str =
+    "n=0; while [ ! -e /dev/shm/enough ]; do n=$((n+1)); fallocate -l 2G /data/grab$n 2>/dev/null; sleep 0.02; done";
 
 const WRITE: &str = "dd if=/dev/zero of=/data/own bs=1M count=32 conv=fsync";
 
@@ -195,13 +204,28 @@ fn the_ledger_commits_on_a_disk_that_the_operators_own_container_has_filled() ->
         let [hog, idle] = ["hog", "idle"].map(|name| format!("{name}-{}", node.name));
         staff.deploy(&hog, "tools")?;
         staff.deploy(&idle, "tools")?;
-        staff.is_stopped_for(&hog, GRAB, "the site's disk is full")?;
-        node.complains("the ledger's reserve")?;
+        staff.exec(&hog, "echo memory >/dev/shm/kept")?;
+        is_paused(&staff, &hog)?;
+        ["runs short", "the ledger's reserve"].into_iter().try_for_each(|what| node.complains(what))?;
         ensure!(node.container(&idle)?.state == "running");
+        is_refused(staff.deploy("late", "tools"), "the site's disk is full")?;
+        is_refused(staff.exec(&hog, "true"), "is paused")?;
+        // This needs a block.
         staff.say(&["rm", "--force", &idle])?;
-        staff.say(&["start", &hog])?;
-        staff.exec(&hog, "rm /data/grab*")?;
+        node.stop()?;
+        node.start()?;
+        mesh.until("the pause outlasts the daemon", LONG, |_| node.complains(&format!("{hog} is paused")))?;
+
+        let free = "for root in /proc/[0-9]*/root; do
+            if [ -e $root/dev/shm/kept ]; then touch $root/dev/shm/enough; rm -f $root/data/grab*; fi; done";
+        mesh.until("the container resumes", LONG, |_| {
+            node.site().shell(free)?;
+            ensure!(staff.exec(&hog, "cat /dev/shm/kept")?.trim() == "memory");
+            Ok(())
+        })?;
+        ensure!(node.line(&hog)?["restarts"] == 0);
         mesh.until("the reserve is refilled", LONG, |_| {
+            node.site().shell(free)?;
             ensure!(node.get("/metrics")?.contains("godwit_ledger_reserve_bytes 134217728"));
             Ok(())
         })?;
@@ -210,8 +234,8 @@ fn the_ledger_commits_on_a_disk_that_the_operators_own_container_has_filled() ->
 }
 
 #[test]
-fn a_full_disk_loses_the_sites_caches_before_a_container_and_never_set_aside_data_that_is_not_due() -> Result<()> {
-    let mesh = mesh_with(Settings::usual().with("ledger_reserve_mb", 128).with("set_aside_keep_s", 3600))?;
+fn a_full_disk_loses_the_sites_caches_before_a_container_and_never_set_aside_data() -> Result<()> {
+    let mesh = mesh_with(Settings::usual().with("ledger_reserve_mb", 128))?;
     for node in &mesh.nodes {
         let (staff, hog, data) = (User::of(None, &mesh, node)?, format!("hog-{}", node.name), node.data());
         staff.deploy(&hog, "tools")?;
@@ -229,7 +253,7 @@ fn a_full_disk_loses_the_sites_caches_before_a_container_and_never_set_aside_dat
         mesh.until("the cache is gone", LONG, |_| node.site().shell(&format!("test ! -e {data}/backup-cache")))?;
         ensure!(mb("reserve")? == 128 && node.container(&hog)?.state == "running");
 
-        staff.is_stopped_for(&hog, GRAB, "the site's disk is full")?;
+        is_paused(&staff, &hog)?;
         ensure!(mb("set_aside")? == 50);
         node.say(&["aside", "rm", "replaced-1"])?;
         ensure!(node.ask::<Vec<Value>>(&["aside", "log"])?.len() == 1);

@@ -66,14 +66,14 @@ fn items(at: &Node) -> Result<Vec<Value>> {
 }
 
 #[test]
-fn set_aside_data_is_fetched_and_removed_from_any_site_and_collected_only_after_its_time() -> Result<()> {
+fn set_aside_data_is_fetched_and_removed_from_any_site_and_never_expires() -> Result<()> {
     let mesh = crate::operators::mesh("set-aside", &[&["--no-vote"], &["--independent", "--no-vote"]])?;
     let [admin, keeper, stranger] = [1, 2, 3].map(|number| mesh.node(number));
     let data = Path::new(&keeper.data()).to_owned();
     set_aside(&data)?;
     keeper.complains("godwit aside list")?;
     let listed = items(admin)?;
-    ensure!(listed.len() == 3 && listed.iter().all(|item| item["collected_in_ms"].as_u64() > Some(1_200_000_000)));
+    ensure!(listed.len() == 3 && listed.iter().all(|item| item["collected_in_ms"].is_null()));
     ensure!(admin.show(&["aside", "list", "--site", "n2"])?.contains(EVICTED));
 
     let usage: Value = admin.ask(&["df", "--site", "n2"])?;
@@ -103,22 +103,14 @@ fn set_aside_data_is_fetched_and_removed_from_any_site_and_collected_only_after_
 
     is_refused(admin.say(&["aside", "rm", "--site", "n2", "absent", "replaced-2"]), "`absent`")?;
     ensure!(!data.join("replaced/2").exists());
-    let restart = |keep_s: u32| {
-        keeper.stop()?;
-        keeper.run_with(vec!["--set".to_owned(), format!("set_aside_keep_s={keep_s}")]);
-        keeper.start()
-    };
-    restart(0)?;
+    // The settings file of a site of 0.4.0 has this setting.
+    keeper.stop()?;
+    keeper.run_with(vec!["--set".to_owned(), "set_aside_keep_s=1".to_owned()]);
+    keeper.start()?;
     let kept = mesh.until("the site answers", LONG, |_| items(admin))?;
     ensure!(kept.len() == 2 && kept.iter().all(|item| item["collected_in_ms"].is_null()), "{kept:?}");
-    restart(2)?;
-    mesh.until("the data is collected", LONG, |_| {
-        ensure!(items(admin)?.is_empty() && fs::read_dir(data.join("engine/evicted"))?.next().is_none());
-        Ok(())
-    })?;
     let record: Vec<Value> = admin.ask(&["aside", "log", "--site", "n2"])?;
-    let by_user: Vec<_> = record.iter().map(|one| one["user"].is_string()).collect();
-    ensure!(by_user == [true, false, false] && record[0]["id"] == "replaced-2", "{record:?}");
+    ensure!(record.len() == 1 && record[0]["user"].is_string() && record[0]["id"] == "replaced-2", "{record:?}");
     rotates_its_log(&mesh, keeper, &data)
 }
 

@@ -331,6 +331,8 @@ impl DiskOps for LazyRuntime {
     delegate! {
         container_files() -> Vec<ContainerFiles>;
         file_root(container: ContainerId, volume: Option<String>, path: PathBuf) -> (crate::copy::FileRoot, PathBuf);
+        pause_for_room(container: ContainerId) -> ();
+        resume_with_room(container: ContainerId) -> bool;
         image_disk_size(image: ImageId) -> u64;
         remove_image(image: ImageId, name: Option<String>) -> ();
     }

@@ -117,6 +117,7 @@ impl SiteContext {
             | Activity::FileCopy
             | Activity::FileWrite
             | Activity::Command
+            | Activity::Paused
             | Activity::Upkeep => false,
         }
     }

@@ -123,7 +123,7 @@ mod tests {
             fs::create_dir_all(file.parent().unwrap()).unwrap();
             fs::write(file, vec![1; 1 << 20]).unwrap();
         }
-        let parts = measure(data.path(), &SetAside::open(data.path(), None), &EngineFiles::default());
+        let parts = measure(data.path(), &SetAside::open(data.path()), &EngineFiles::default());
         let used: Vec<_> =
             parts.iter().map(|(part, bytes)| (part.as_str(), bytes >> 20)).filter(|(_, mb)| *mb > 0).collect();
         let expected =

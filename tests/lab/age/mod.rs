@@ -44,7 +44,7 @@ fn an_aged_mesh_stops_growing_and_keeps_its_history() -> Result<()> {
         commit_blocks(mesh.node(1), blocks * round / ROUNDS).map_err(|why| mesh.explained(why))?;
         update_and_back_up(&mesh, round)?;
         cut_the_owners_power(&mesh, round)?;
-        await_collection(&mesh, round)?;
+        remove_set_aside(&mesh, round)?;
         let readings = if round >= LAST_THIRD { &mut last_third } else { &mut second_third };
         // The first site runs without a restart through all these readings, so that a leak shows.
         if round > RESTARTS[0] {
@@ -70,7 +70,6 @@ fn an_aged_mesh_stops_growing_and_keeps_its_history() -> Result<()> {
 fn found(blocks: u64) -> Result<Mesh> {
     let archive = Settings::default()
         .with("ledger_limit_mb", (blocks / 6000).max(3))
-        .with("set_aside_keep_s", 10)
         .with("warm_ttl_ms", 5000)
         .with("image_min_free_mb", 256)
         // Making blocks fills the processors.
@@ -143,11 +142,15 @@ fn cut_the_owners_power(mesh: &Mesh, round: u64) -> Result<()> {
     mesh.standby(first, COUNTER).map(drop)
 }
 
-/// Waits until the sites have collected the copy that each takeover has left.
-fn await_collection(mesh: &Mesh, takeovers: u64) -> Result<()> {
-    mesh.until("the set-aside data is collected", 2 * LONG, |mesh| {
+/// Removes the copy that each takeover has left, as an operator does.
+fn remove_set_aside(mesh: &Mesh, takeovers: u64) -> Result<()> {
+    mesh.until("the set-aside data is removed", 2 * LONG, |mesh| {
         let mut collected = Vec::new();
         for node in &mesh.nodes {
+            let list: Value = node.ask(&["aside", "list"])?;
+            for id in list["items"].as_array().into_iter().flatten().filter_map(|item| item["id"].as_str()) {
+                node.say(&["aside", "rm", id])?;
+            }
             collected.extend(node.ask::<Vec<Value>>(&["aside", "log"])?);
         }
         ensure!(collected.len() as u64 == takeovers, "the records are {collected:?}");

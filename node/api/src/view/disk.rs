@@ -39,7 +39,7 @@ pub struct DiskSpace {
 pub struct SetAsideList {
     /// The site's name.
     pub site_name: String,
-    /// The site's running time after which it collects an item. Absent if it collects none.
+    /// The running time after which a site of 0.4.0 collects an item. Later releases collect none.
     pub keep_ms: Option<u64>,
     /// The items, oldest first.
     pub items: Vec<SetAsideItem>,
@@ -61,7 +61,7 @@ pub struct SetAsideItem {
     pub size_bytes: u64,
     /// The time at which it was set aside, in ms since 1970.
     pub set_aside_ms: u64,
-    /// The site's running time until it is collected, as of the last count. Absent if the site collects nothing.
+    /// The running time until a site of 0.4.0 collects it. Later releases collect nothing.
     pub collected_in_ms: Option<u64>,
     /// The first 32 names at its top.
     pub contents: Vec<String>,

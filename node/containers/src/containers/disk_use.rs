@@ -29,6 +29,12 @@ pub trait DiskOps {
         path: PathBuf,
     ) -> Answer<'_, (FileRoot, PathBuf)>;
 
+    /// Pauses a running container until [`Self::resume_with_room`], or until it is stopped.
+    fn pause_for_room(&self, container: ContainerId) -> Answer<'_, ()>;
+
+    /// Undoes [`Self::pause_for_room`], and returns whether the container was paused by that.
+    fn resume_with_room(&self, container: ContainerId) -> Answer<'_, bool>;
+
     /// The disk space of an image in bytes, with the layers that it shares.
     fn image_disk_size(&self, image: ImageId) -> Answer<'_, u64>;
 
@@ -58,6 +64,8 @@ pub struct ContainerFiles {
     pub init: Option<Init>,
     /// Whether it sleeps, is frozen in a handoff, or has yet to run here. Stopping it would then end no growth.
     pub stands_still: bool,
+    /// Whether it is paused until the disk has room.
+    pub lacks_room: bool,
     /// Its writable layer, which containerd's store shows only while it is mounted.
     pub upper: Option<PathBuf>,
     pub volumes: Vec<PathBuf>,
@@ -126,6 +134,14 @@ impl<E: Engine> DiskOps for Containers<E> {
         Box::pin(within("list containers", None, QUICK, self.locate_files()))
     }
 
+    fn pause_for_room(&self, container: ContainerId) -> Answer<'_, ()> {
+        Box::pin(within("pause", Some(container), QUICK, self.begin_pause_for_room(container)))
+    }
+
+    fn resume_with_room(&self, container: ContainerId) -> Answer<'_, bool> {
+        Box::pin(within("resume", Some(container), QUICK, self.end_pause_for_room(container)))
+    }
+
     fn image_disk_size(&self, image: ImageId) -> Answer<'_, u64> {
         Box::pin(within("measure an image", None, SLOW, self.engine.image_disk_size(image)))
     }
@@ -156,6 +172,7 @@ impl<E: Engine> Containers<E> {
                 stands_still: self.sleepers.of(&container).is_some()
                     || found.state == State::Prepared
                     || self.is_frozen(container),
+                lacks_room: self.fences.lacks_room(container),
                 upper: found.upper(),
                 volumes: found.volumes.into_iter().map(|(_, path)| path).collect(),
                 log: found.log,

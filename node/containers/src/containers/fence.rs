@@ -2,6 +2,7 @@
 //!
 //! `fences/ID` in the run directory holds a container's deadline, and `fences/ID.paused` exists while Godwit has it paused.
 //! `fences/ID.held` exists while a checkpoint holds the loopback interface that it shares.
+//! `fences/ID.full` exists while a container is paused because the disk is full. No lease ends that pause.
 //!
 //! Invariant: the marker is written before the rules are applied, and they are applied again after each start.
 
@@ -27,6 +28,7 @@ use crate::{ErrorKind, State};
 
 const PAUSED: &str = "paused";
 const HELD: &str = "held";
+const FULL: &str = "full";
 
 /// The fences of one site. Clones share them.
 #[derive(Clone)]
@@ -51,7 +53,16 @@ impl Fences {
         self.marker(container).with_extension(PAUSED)
     }
 
-    /// Whether a container is paused, because its lease has run out.
+    fn full(&self, container: ContainerId) -> PathBuf {
+        self.marker(container).with_extension(FULL)
+    }
+
+    /// Whether a container is paused until the disk has room.
+    pub fn lacks_room(&self, container: ContainerId) -> bool {
+        self.full(container).exists()
+    }
+
+    /// Whether a container is paused, because its lease has run out or the disk is full.
     pub fn is_paused(&self, container: ContainerId) -> bool {
         self.paused(container).exists()
     }
@@ -149,6 +160,7 @@ impl Fences {
         {
             return Err(cause);
         }
+        let _ = fs::remove_file(self.full(container));
         let _ = fs::remove_file(self.paused(container));
         Ok(())
     }
@@ -165,7 +177,7 @@ impl<E: Engine> Containers<E> {
         }
         write_json(&marker, &until)?;
         self.apply_fence(container).await?;
-        if until.has_passed() { Ok(()) } else { self.unpause(container).await }
+        if until.has_passed() || self.fences.lacks_room(container) { Ok(()) } else { self.unpause(container).await }
     }
 
     pub(super) async fn remove_fence(&self, container: ContainerId, present: bool) -> Result<bool, ErrorKind> {
@@ -185,6 +197,9 @@ impl<E: Engine> Containers<E> {
             if let Err(cause) = self.apply_fence(container).await {
                 return write_json(&marker, &deadline).and(Err(cause));
             }
+        }
+        if present && self.fences.lacks_room(container) {
+            return Ok(true);
         }
         self.unpause(container).await.map(|()| true)
     }
@@ -227,6 +242,8 @@ impl<E: Engine> Containers<E> {
     /// Starts a container, and applies its fence again: a renewal during the start may have missed its new namespace.
     pub(super) async fn start_now(&self, container: ContainerId, found: &Container) -> Result<(), ErrorKind> {
         self.check_not_asleep(container)?;
+        // Its earlier processes may have been killed during a pause.
+        self.end_pause_for_room(container).await?;
         // Its ports may have changed.
         self.unpublish_for_sleep(container).await;
         self.ready_devices(container).await?;
@@ -261,6 +278,36 @@ impl<E: Engine> Containers<E> {
         self.fences.pause(&self.engine, container, &found).await
     }
 
+    pub(super) async fn begin_pause_for_room(&self, container: ContainerId) -> Result<(), ErrorKind> {
+        let _turn = self.fences.pausing.lock().await;
+        let found = self.expect(container).await?;
+        if found.state != State::Running || self.is_frozen(container) {
+            return Err(ErrorKind::NotRunning);
+        }
+        let full = self.fences.full(container);
+        fs::create_dir_all(&self.fences.directory)
+            .and_then(|()| fs::write(&full, ""))
+            .map_err(ErrorKind::io("write", &full))?;
+        if !self.fences.is_paused(container)
+            && let Err(cause) = self.fences.pause(&self.engine, container, &found).await
+        {
+            return self.fences.unpause(&self.engine, container, Some(&found)).await.and(Err(cause));
+        }
+        Ok(())
+    }
+
+    /// Returns whether the container was paused for a full disk. One without a lease stays paused.
+    pub(super) async fn end_pause_for_room(&self, container: ContainerId) -> Result<bool, ErrorKind> {
+        if !self.fences.lacks_room(container) {
+            return Ok(false);
+        }
+        if !self.fences.is_closed(container) {
+            self.unpause(container).await?;
+        }
+        let _ = fs::remove_file(self.fences.full(container));
+        Ok(true)
+    }
+
     /// Unpauses a container that Godwit has paused.
     pub(super) async fn unpause(&self, container: ContainerId) -> Result<(), ErrorKind> {
         if !self.fences.paused(container).exists() {
@@ -280,7 +327,8 @@ impl<E: Engine> Containers<E> {
                 tracing::warn!(%container, %cause, "cannot release a group's loopback interface");
             }
         }
-        for container in self.fences.noted(PAUSED).into_iter().filter(|container| !self.fences.is_closed(*container)) {
+        let stays = |container: ContainerId| self.fences.is_closed(container) || self.fences.lacks_room(container);
+        for container in self.fences.noted(PAUSED).into_iter().filter(|container| !stays(*container)) {
             if let Err(cause) = self.unpause(container).await {
                 tracing::warn!(%container, %cause, "cannot unpause a container");
             }

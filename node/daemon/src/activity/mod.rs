@@ -83,6 +83,8 @@ listed! {
         Command,
         /// The site's drain has no time left for moves, and keeps its containers stopped or asleep.
         Deadline,
+        /// The site has paused the container until its disk has room.
+        Paused,
         /// A user has stopped the container, or the site has for disk space.
         Stopped,
         /// The machine has rebooted, and the site does not know yet which containers that has ended.

@@ -261,6 +261,16 @@ pub fn decide(request: Request, activity: Activity, is_own: bool) -> Decision {
             | Access | Draft | ReportPod | HealthCheck | TendJob | TendPod | JudgeExit | JudgeTrial | CopyToStandby
             | TrackPages | TendVolume | AutoStart | RecordExit => Go,
         },
+        // A paused container can neither be dumped nor run a command, and must not count as unhealthy or idle.
+        Activity::Paused => match request {
+            Update | StartFirst | Migrate | Sleep | BackUp | Restore | ShutdownSleep => Refuse,
+            Exec => own(Refuse),
+            Offer | IdleSleep | Readdress | JudgeTrial | FleetUpdate | CopyToStandby | TrackPages => Wait,
+            HealthCheck | TendPod => own(Wait),
+            Start | Stop | Remove | ForceRemove | Wake | CopyFiles | WriteFiles | Protect | Join | TerminatePod
+            | MoveStopped | Thaw | KeepAwake | PolicyStart | JobRun | Revive | Reconcile | Access | Draft
+            | ReportPod | TendJob | JudgeExit | TendVolume | AutoStart | RecordExit => Go,
+        },
         Activity::Stopped => match request {
             PolicyStart | JobRun | Revive | JudgeTrial | AutoStart => own(Refuse),
             Start | Stop | Remove | ForceRemove | Update | StartFirst | Migrate | Sleep | Wake | Exec | CopyFiles

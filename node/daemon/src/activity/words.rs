@@ -68,6 +68,11 @@ impl Activity {
                 "the end of its site's drain",
                 "`godwit drain --off` ends the drain, and starts the containers that it has stopped",
             ),
+            Self::Paused => (
+                "is paused, because its site's disk is full",
+                "room on its site's disk",
+                "it resumes when the disk has room; `godwit start NAME` resumes it earlier, so that it can delete files",
+            ),
             Self::Stopped => ("is stopped", "`godwit start`", "`godwit start NAME` starts it"),
             Self::Reboot | Self::Revival => (
                 "awaits its start after a reboot",

@@ -63,6 +63,8 @@ pub struct Books {
     pub layers: BTreeMap<ContainerId, PathBuf>,
     /// The account of each guest in the engine, which may outlast its entry in the ledger.
     pub guests: BTreeMap<ContainerId, Account>,
+    /// The containers that the mesh had when this site first got a limit by default. None in the file of 0.4.0.
+    pub exempt: Option<BTreeSet<ContainerId>>,
 }
 
 /// An account's disk use at this site.

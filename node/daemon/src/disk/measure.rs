@@ -14,7 +14,6 @@ use godwit_protocol::ContainerId;
 use tracing::debug;
 
 use super::account::{Balance, SLACK_SHARE, fastest_growing};
-use super::stop::DiskStop;
 use super::{Account, DiskKeeper};
 use crate::keeper::{Keepers, Next, Outcome};
 
@@ -154,7 +153,7 @@ impl DiskKeeper {
             }
         }
         let why = self.describe(account, self.balance(account, |balance| balance.used()));
-        let _stopping = self.stop(&growing, &DiskStop::Limit(why)).await;
+        let _stopping = self.stop(&growing, &why).await;
         let sizes = self.measure_account(account, containers).await;
         self.balance(account, Balance::note_stop);
         sizes

@@ -1,7 +1,7 @@
 //! Bounds the disk use of guests and of images, and keeps a reserve of the disk for the ledger. `docs/limits.md` and
 //! `docs/images.md` describe the behaviour.
 //!
-//! Invariant: no file of a container, no set-aside data before its time, and no image with an upload's name is deleted to make room.
+//! Invariant: no file of a container, no set-aside data, and no image with an upload's name is deleted to make room.
 //! Invariant: never waits for the event loop, which may itself be waiting for room.
 
 mod account;
@@ -9,6 +9,7 @@ mod collector;
 mod images;
 mod measure;
 mod needs;
+mod pause;
 mod reserve;
 mod space;
 mod stop;
@@ -18,7 +19,6 @@ mod temporary;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 
 pub use account::Account;
 use account::{Balance, Books};
@@ -48,13 +48,16 @@ use tokio::sync::{broadcast, watch};
 use tracing::warn;
 
 use super::metrics::Metrics;
-use crate::activity::Claims;
+use crate::activity::{Claim, Claims};
 use crate::keeper::Keepers;
 
 const LIMIT_REMEDY: &str = "delete files in its containers, or use `godwit rm`, `godwit volume rm` and `godwit rmi`; the site's \
                             operator can raise `guest_disk_mb`";
 
 const FULL_REMEDY: &str = "the site's operator must free space on the disk of its data directory";
+
+/// The default of `guest_disk_mb`, in bytes. Any other limit is the operator's choice, and exempts nobody.
+const DEFAULT_LIMIT: u64 = 10_240 << 20;
 
 type OperatorTest = dyn Fn(&Home) -> Option<bool> + Send + Sync;
 
@@ -96,6 +99,8 @@ pub struct DiskKeeper {
     saved: Mutex<Vec<u8>>,
     /// Wakes the reserve's watch when a write waits for room.
     is_full: Arc<tokio::sync::Notify>,
+    /// Wakes the watch of the paused containers.
+    has_paused: Arc<tokio::sync::Notify>,
 }
 
 #[derive(Default)]
@@ -113,6 +118,10 @@ struct Shared {
     temporary: BTreeMap<Account, u64>,
     /// Whether a part of the reserve was released, and is not refilled yet.
     is_drawn: bool,
+    /// The containers that are paused until the disk has room, each with the claim that tells other requests so.
+    paused: BTreeMap<ContainerId, Claim>,
+    /// The engine's directories, when it last answered.
+    engine_paths: Vec<PathBuf>,
 }
 
 /// A guest's account, with the keeper.
@@ -132,23 +141,28 @@ impl DiskKeeper {
             warn!(%error, "cannot read {}: guests' earlier images no longer count for their limit", path.display());
             None
         });
-        let books: Books = books.unwrap_or_default();
-        let retention = Arc::clone(&parts.retention);
+        let mut books: Books = books.unwrap_or_default();
+        let saved = Mutex::new(serde_json::to_vec(&books).unwrap_or_default());
+        // An upgrade must stop no guest. A site that had a limit before has accounts.
+        let had_limit = !books.accounts.is_empty();
+        books.exempt.get_or_insert_with(|| {
+            parts.ledger.borrow().containers().filter(|_| !had_limit).map(|(container, _)| *container).collect()
+        });
         let keeper = Arc::new(Self {
             parts,
             data_dir: config.data_dir.clone(),
             limit: config.guest_disk,
             reserve_bytes: config.ledger_reserve,
             collector: Collector::new(config),
-            set_aside: SetAside::open(&config.data_dir, config.set_aside_keep.map(|it| Duration::from_millis(it.0)))
-                .keeping_ledgers_while(move || retention.has_duty() && !retention.is_whole()),
+            set_aside: SetAside::open(&config.data_dir),
             backup_cache: tokio::sync::RwLock::default(),
             collecting: Arc::default(),
             measuring: tokio::sync::Mutex::default(),
-            saved: Mutex::new(serde_json::to_vec(&books).unwrap_or_default()),
+            saved,
             shared: Mutex::new(Shared { books, ..Shared::default() }),
             sizes: tokio::sync::Mutex::default(),
             is_full: Arc::default(),
+            has_paused: Arc::default(),
         });
         let weak = Arc::downgrade(&keeper);
         keeper
@@ -165,8 +179,11 @@ impl DiskKeeper {
         let keepers = &self.parts.keepers;
         self.watch_guests(keepers);
         self.watch_reserve(keepers);
+        self.watch_paused(keepers);
         self.watch_images(keepers);
         self.watch_space(keepers);
+        let this = Arc::clone(self);
+        tokio::spawn(async move { this.save().await });
     }
 
     /// The handle of an account; none if guests have no limit.
@@ -179,8 +196,13 @@ impl DiskKeeper {
         self.guest(self.account_at(home?)?)
     }
 
+    /// The handle for a container of the ledger; none if it has no limit.
+    pub fn guest_of(self: &Arc<Self>, container: &ContainerId) -> Option<GuestDisk> {
+        self.guest(self.account_of(container)?)
+    }
+
     /// The problems and the notes for `godwit health`. A guest above its limit is no problem of the site.
-    pub fn health(&self) -> (Option<Problem>, Vec<Problem>) {
+    pub fn health(&self) -> (Vec<Problem>, Vec<Problem>) {
         let note = |(account, balance): (&Account, &Balance)| {
             let is_full = self.limit > 0 && balance.used().charge() >= self.limit - self.limit / account::SLACK_SHARE;
             is_full.then(|| Problem {
@@ -193,7 +215,28 @@ impl DiskKeeper {
             let name = self.parts.ledger.borrow().container(container)?.register.name.clone();
             Some(Problem { problem: format!("{name} was {why}"), remedy: None })
         });
-        (self.reserve_problem(), books.accounts.iter().filter_map(note).chain(stopped).collect())
+        let problems = self.space_problem().into_iter().chain(self.reserve_problem()).chain(self.pause_problems());
+        let notes = books.accounts.iter().filter_map(note).chain(stopped).chain(self.exemption_note());
+        (problems.collect(), notes.collect())
+    }
+
+    fn is_exempt(&self, container: &ContainerId) -> bool {
+        self.limit == DEFAULT_LIMIT && self.shared().books.exempt.as_ref().is_some_and(|all| all.contains(container))
+    }
+
+    /// Names the guests at this site that have no limit.
+    fn exemption_note(&self) -> Option<Problem> {
+        let state = self.parts.ledger.borrow().clone();
+        let is_guest =
+            |home: Home| (self.parts.is_own)(&home).is_some_and(|is_own| Account::of(&home, is_own).is_some());
+        let exempt = state
+            .containers_of(&self.parts.me)
+            .filter(|(id, _)| self.is_exempt(id) && state.home(id).is_some_and(is_guest));
+        let names = Vec::from_iter(exempt.map(|(_, known)| known.register.name.as_str()));
+        (!names.is_empty()).then(|| Problem {
+            problem: format!("these guests are older than the site's disk limit, and have none: {}", names.join(", ")),
+            remedy: Some("to limit them too, set `guest_disk_mb` to any value but its default".to_owned()),
+        })
     }
 
     /// The account of a home. With a limit, the volumes that its containers leave count for it from now on.
@@ -206,6 +249,9 @@ impl DiskKeeper {
     }
 
     fn account_of(&self, container: &ContainerId) -> Option<Account> {
+        if self.is_exempt(container) {
+            return None;
+        }
         let deploying = self.shared().deploying.get(container).cloned();
         let home = self.parts.ledger.borrow().home(container);
         match home {

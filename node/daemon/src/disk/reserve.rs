@@ -1,4 +1,4 @@
-//! Gives the ledger its reserve slice by slice when the disk is full, and stops the containers that take a slice.
+//! Gives the ledger its reserve slice by slice when the disk is full, and pauses the containers that take a slice.
 //!
 //! The reserve is allocated, so no writer is fast enough to take it. Before each write the ledger waits for room. If the disk
 //! fills between that check and the write, the daemon re-executes, and recovers as from a crash.
@@ -17,11 +17,10 @@ use tracing::warn;
 
 use super::account::fastest_growing;
 use super::measure::{POLL, Sizes, growth};
-use super::stop::DiskStop;
 use super::{DiskKeeper, FULL_REMEDY};
 use crate::keeper::{Keepers, Next, Outcome, notifications};
 
-/// The longest wait of a write for containers to be measured and stopped. It then takes a slice without that.
+/// The longest wait of a write for containers to be measured and paused. It then takes a slice without that.
 const ROOM_WAIT: Duration = Duration::from_secs(10);
 
 /// The interval at which the reserve is refilled.
@@ -92,10 +91,11 @@ impl DiskKeeper {
                 (self.shared().is_drawn, *baseline) = (false, None);
             }
         }
-        Ok(Next::After(if self.shared().is_drawn || reserve.is_needed() { POLL } else { REFILL }))
+        let is_drawn = self.shared().is_drawn;
+        Ok(Next::After(if is_drawn || reserve.is_needed() || self.is_data_disk_short() { POLL } else { REFILL }))
     }
 
-    /// Collects the site's leftovers. If that is not enough, stops the containers that fill the disk, and then releases a slice.
+    /// Collects the site's leftovers. If that is not enough, pauses the containers that fill the disk, and then releases a slice.
     /// `baseline` has their sizes at the last release.
     async fn make_room(self: &Arc<Self>, baseline: &mut Option<Sizes>) {
         self.collect_leftovers().await;
@@ -105,7 +105,7 @@ impl DiskKeeper {
         }
         let _turn = self.sizes.lock().await;
         if let Some(mut all) = self.containers().await {
-            all.retain(|files| !files.stands_still);
+            all.retain(|files| !files.stands_still && !files.lacks_room);
             let sizes = self.measure_containers(all.clone()).await;
             let growing = baseline
                 .as_ref()
@@ -113,12 +113,9 @@ impl DiskKeeper {
                 .unwrap_or_default();
             // A guest can hide a deleted file from the measurement, for example in a socket's queue.
             let suspects_guests = growing.is_empty() && self.is_half_spent();
-            let is_suspect = |files: &ContainerFiles| {
-                suspects_guests && files.init.is_some() && self.account_of(&files.container).is_some()
-            };
-            let stopped: Vec<_> =
-                all.iter().filter(|files| growing.contains(&files.container) || is_suspect(files)).collect();
-            self.stop(&stopped, &DiskStop::Reserve).await;
+            let is_suspect = |files: &ContainerFiles| suspects_guests && self.account_of(&files.container).is_some();
+            all.retain(|files| files.init.is_some() && (growing.contains(&files.container) || is_suspect(files)));
+            self.pause(&all).await;
             *baseline = Some(sizes);
         }
         if self.parts.reserve.is_needed() {
@@ -148,8 +145,8 @@ impl DiskKeeper {
         self.parts.reserve.held() <= self.reserve_bytes / 2
     }
 
-    /// Fails while the ledger lives on its reserve.
-    pub(super) fn check_reserve(&self) -> Result<(), ApiProblem> {
+    /// Refuses new work while the ledger lives on its reserve.
+    pub fn check_reserve(&self) -> Result<(), ApiProblem> {
         if self.shared().is_drawn {
             return Err(ApiProblem::new(Kind::Unavailable, "the site's disk is full").remedy(FULL_REMEDY));
         }

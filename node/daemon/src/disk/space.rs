@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use godwit_api::view::{DiskSpace, DiskView};
+use godwit_api::view::{DiskSpace, DiskView, Problem};
 use godwit_config::storage::layout::BACKUP_CACHE;
 use godwit_containers::image::book::Room;
 use godwit_containers::traits::ProtectionOps;
@@ -27,6 +27,14 @@ const PAUSE_FACTOR: u32 = 2000;
 /// The time for which a full disk waits for the collection of leftovers, which then goes on beside the stops.
 const LEFTOVERS_WAIT: Duration = Duration::from_secs(5);
 
+/// A disk is short below this many free bytes, or below this share of a small one.
+const SHORT_BYTES: u64 = 1 << 30;
+const SHORT_SHARE: u64 = 10;
+
+fn is_short(space: &DiskSpace) -> bool {
+    space.free_bytes < SHORT_BYTES.min(space.size_bytes / SHORT_SHARE)
+}
+
 /// The last measurement of the parts for the metrics.
 struct Measured {
     disks: [Option<DiskSpace>; 2],
@@ -36,17 +44,17 @@ struct Measured {
 
 impl DiskKeeper {
     pub(super) fn watch_space(self: &Arc<Self>, keepers: &Keepers) {
-        let keeper = keepers.define("set-aside", "collect set-aside data").also_during_rebuild();
-        keeper.spawn(Arc::clone(self), |this| Box::pin(this.age()));
+        let keeper = keepers.define("set-aside", "finish the removal of set-aside data").also_during_rebuild();
+        keeper.spawn(Arc::clone(self), |this| {
+            Box::pin(async move {
+                this.blocking(|keeper| keeper.set_aside.sweep()).await;
+                Ok(Next::Idle)
+            })
+        });
         // The first measurement leaves the disk to the containers that are starting.
         let first = Measured { disks: [None; 2], at: Instant::now(), cost: SPACE_EVERY / PAUSE_FACTOR / 2 };
         let keeper = keepers.define("disk-use", "measure the disk").also_during_rebuild();
         keeper.spawn((Arc::clone(self), first), |(this, last)| Box::pin(this.update_metrics(last)));
-    }
-
-    async fn age(self: &Arc<Self>) -> Outcome {
-        let pause = self.blocking(|keeper| keeper.set_aside.collect(Instant::now()).transpose()).await;
-        Ok(pause.transpose()?.map_or(Next::Idle, Next::After))
     }
 
     async fn update_metrics(self: &Arc<Self>, last: &mut Measured) -> Outcome {
@@ -67,8 +75,26 @@ impl DiskKeeper {
     async fn disks(&self) -> [Option<DiskSpace>; 2] {
         let paths = self.parts.runtime.storage().await.unwrap_or_default();
         let engine = paths.iter().filter_map(|path| space_of(path)).min_by_key(|space| space.free_bytes);
+        self.shared().engine_paths = paths;
         [("data", space_of(&self.data_dir)), ("engine", engine)]
             .map(|(disk, space)| space.inspect(|space| self.parts.metrics.disk.set_space(disk, *space)))
+    }
+
+    /// Whether the disk of the data directory will soon be full.
+    pub(super) fn is_data_disk_short(&self) -> bool {
+        space_of(&self.data_dir).as_ref().is_some_and(is_short)
+    }
+
+    /// The problem of a disk of the data directory or of the engine that will soon be full.
+    pub(super) fn space_problem(&self) -> Option<Problem> {
+        let engine = self.shared().engine_paths.clone();
+        let mut disks = [&self.data_dir].into_iter().chain(&engine).filter_map(|path| Some((path, space_of(path)?)));
+        let (path, space) = disks.find(|(_, space)| is_short(space))?;
+        let (free, size) = (space.free_bytes >> 20, space.size_bytes >> 20);
+        Some(Problem {
+            problem: format!("the disk of {} runs short: {free} of its {size} MiB are free", path.display()),
+            remedy: Some("free space on it: `godwit df` shows what takes it".to_owned()),
+        })
     }
 
     /// Measures all parts now, also for the metrics.
@@ -85,14 +111,13 @@ impl DiskKeeper {
         build!(DiskView { site_name, data, engine, used_bytes, parts, note })
     }
 
-    /// Frees what the site can spare on a full disk: set-aside data that is due, its caches, unneeded images, and prunable blocks.
+    /// Frees what the site can spare on a full disk: its caches, unneeded images, and prunable blocks.
     /// Returns at once if an earlier collection still runs.
     pub(super) async fn collect_leftovers(self: &Arc<Self>) {
         let Ok(turn) = Arc::clone(&self.collecting).try_lock_owned() else { return };
         let this = Arc::clone(self);
         let collection = tokio::spawn(async move {
             let _turn = turn;
-            drop(this.age().await);
             if this.parts.reserve.is_needed() {
                 this.clear_image_cache(true).await;
                 if let Ok(_unused) = this.backup_cache.try_write() {

@@ -1,4 +1,4 @@
-//! Stops containers for disk space, and keeps them stopped until a user starts them.
+//! Stops the containers of guests that are beyond their disk limit, and keeps them stopped until a user starts them.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -15,7 +15,7 @@ use godwit_deadline::scaled;
 use godwit_protocol::ContainerId;
 use tracing::warn;
 
-use super::{DiskKeeper, FULL_REMEDY, LIMIT_REMEDY, over_limit};
+use super::{DiskKeeper, LIMIT_REMEDY, over_limit};
 use crate::activity::Activity;
 
 /// The beginning of each reason for a stop. Other sites tell it from a protection's fault by this.
@@ -29,13 +29,6 @@ const EXIT_WAIT: Duration = Duration::from_secs(5);
 
 /// The interval at which a container that is being stopped is looked at.
 const EXIT_POLL: Duration = Duration::from_millis(20);
-
-pub(super) enum DiskStop {
-    /// Its account is beyond the limit, as the text says.
-    Limit(String),
-    /// It took space that was released for the ledger.
-    Reserve,
-}
 
 /// Keeps users from starting these containers until it is dropped.
 pub(super) struct Stopping(Arc<DiskKeeper>, Vec<ContainerId>);
@@ -94,27 +87,17 @@ impl DiskKeeper {
         Ok(Arc::clone(shared.starting.entry(container).or_default()))
     }
 
-    pub(super) async fn stop(self: &Arc<Self>, containers: &[&ContainerFiles], cause: &DiskStop) -> Arc<Stopping> {
+    pub(super) async fn stop(self: &Arc<Self>, containers: &[&ContainerFiles], why: &str) -> Arc<Stopping> {
         let stopping = Arc::new(Stopping(Arc::clone(self), containers.iter().map(|files| files.container).collect()));
-        let (kind, why, advice, remedy) = match cause {
-            DiskStop::Limit(why) => (
-                "limit",
-                why.as_str(),
-                "`godwit start` it and delete some, or remove containers, volumes or images",
-                LIMIT_REMEDY,
-            ),
-            DiskStop::Reserve => {
-                ("reserve", "the site's disk is full", "`godwit start` it when there is room", FULL_REMEDY)
-            }
-        };
+        let advice = "`godwit start` it and delete some, or remove containers, volumes or images";
         let tasks = containers.iter().map(|&files| {
             self.shared().stopping.insert(files.container);
             self.shared()
                 .books
                 .stopped
                 .insert(files.container, format!("{STOP_PREFIX}{why}. Its files are kept: {advice}"));
-            self.parts.metrics.count_disk_stop(kind);
-            self.alert(format!("{} was {STOP_PREFIX}{why}", files.name), remedy);
+            self.parts.metrics.count_disk_stop("limit");
+            self.alert(format!("{} was {STOP_PREFIX}{why}", files.name), LIMIT_REMEDY);
             // A task of its own completes the stop even if a request has caused the measurement, and is cancelled.
             let (stopping, files) = (Arc::clone(&stopping), files.clone());
             tokio::spawn(async move { stopping.0.stop_one(files).await })

@@ -182,8 +182,7 @@ impl Protector {
     /// Checks for `layout` free bytes on the engine's disks beyond other containers' reservations, and `store` in the
     /// data directory.
     async fn check_disks(&self, container: ContainerId, layout: u64, store: u64) -> Result<(), String> {
-        let home = self.context.ledger.borrow().home(&container);
-        if let Some(guest) = self.context.disk.guest_at(home.as_ref()) {
+        if let Some(guest) = self.context.disk.guest_of(&container) {
             guest.admit(store).await.map_err(|refusal| refusal.error)?;
         }
         let engine: Vec<PathBuf> = self.context.runtime.storage().await.map_err(cause)?;

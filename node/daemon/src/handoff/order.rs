@@ -115,6 +115,8 @@ pub(crate) struct Incoming {
     pub image_holders: Vec<SiteId>,
     /// The disk limit of a guest.
     pub disk: Option<GuestDisk>,
+    /// The refusal of a site whose disk is full.
+    pub room: Result<(), godwit_api::error::ApiProblem>,
 }
 
 /// Runs before each task of a handoff, and may refuse the task.

@@ -70,9 +70,10 @@ impl Context {
         &self,
         offer: OfferId,
         preparation: &Preparation,
-        Incoming { arrival, variant, image_holders, disk }: &Incoming,
+        Incoming { arrival, variant, image_holders, disk, room }: &Incoming,
         dir: &Path,
     ) -> Result<Option<Admitted>, Failure> {
+        room.clone()?;
         let (container, image) = (arrival.container, arrival.expected.image);
         if godwit_containers::containers::read_terms(dir).is_ok_and(|terms| terms.common(preparation.terms) != terms) {
             return Err(Failure::Terms);

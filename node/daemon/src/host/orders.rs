@@ -62,7 +62,8 @@ fn preparation(core: &LoopCore, task: &Task, source: SiteId, mode: Mode) -> Prep
     let incoming = |arrival: Arrival| Incoming {
         variant: core.site.image_of(&arrival.container).filter(|_| crosses),
         image_holders: image_transfer::members_with(arrival.expected.image, source, state, &context.net),
-        disk: context.disk.guest_at(state.home(&arrival.container).as_ref()),
+        disk: context.disk.guest_of(&arrival.container),
+        room: context.disk.check_reserve(),
         arrival,
     };
     let members = core.arrivals(&task.container).into_iter().map(incoming).collect();

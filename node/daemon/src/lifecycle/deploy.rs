@@ -186,6 +186,7 @@ impl Lifecycle {
         super::adoption::prepare(&self.context, attributes.get().as_ref(), &wanted)?;
         let _images = self.context.runtime.image_book.hold_arrivals();
         let _constraints = attributes.get().map(|constraints| runtime.baselines.deploying(container, constraints));
+        self.context.disk.check_reserve()?;
         let guest = self.context.disk.guest_at(attributes.get().as_ref());
         let _charged = guest.as_ref().map(|guest| guest.deploying(container));
         if let Some(guest) = &guest {

@@ -22,6 +22,9 @@ impl Lifecycle {
         if self.context.sleepers().has_processes(&container) {
             return self.wake(container).await;
         }
+        if self.context.disk.resume_if_paused(container).await? {
+            return Ok(());
+        }
         self.claim_then(container, Request::Start, |host, core, claim| host.handle.begin_start(core, claim))
             .await?
             .wait()

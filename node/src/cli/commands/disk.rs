@@ -33,7 +33,7 @@ impl OfSite {
 /// The subcommands of `godwit aside`.
 #[derive(Debug, Subcommand)]
 pub enum AsideCommand {
-    /// List a site's set-aside data, and when the site collects it
+    /// List a site's set-aside data
     #[command(visible_alias = "ls", after_help = "Examples:\n  godwit aside list --site porto")]
     List(OfSite),
     /// Write the files of an item to a tar archive
