@@ -128,13 +128,13 @@ main() {
   dashboard_port=$(free_port 4180)
   found_mesh
   if [[ $with_vehicle == yes ]]; then
-    start_sites --set memory_threshold=800
+    start_sites
     enrol_vehicle
     deploy_services
     start_vehicle
     pass_four_sites
   else
-    start_sites --set overload_ms=1000 --set dwell_ms=3000
+    start_sites --set memory_threshold=500 --set overload_ms=1000 --set dwell_ms=3000
     deploy_workload
     by_memory_pressure
     by_signal_reports

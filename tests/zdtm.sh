@@ -6,7 +6,7 @@
 #
 # A TEST is a name or a pattern, such as pty00 or 'socket-tcp*'. Results and logs go to target/zdtm/LAB_NAME.
 # GODWIT_BIN: the program (default target/debug/godwit). GODWIT_ZDTM_ENGINE: docker (default) or runc.
-# GODWIT_ZDTM_VERIFY: the setting `verify_checkpoints`: all (default) or none.
+# GODWIT_ZDTM_VERIFY: the setting `verify_checkpoints`: all (default), or others, which verifies none here.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 umask 022
@@ -86,7 +86,7 @@ start_mesh() {
   for site in s1 s2; do
     "$lab" exec $site sh -c 'cat >/etc/godwit/genesis.toml; echo nameserver 10.99.0.254 >/etc/resolv.conf' <"$work/genesis.toml"
     # Some cases spin on both cores, and with `dwell_ms=0` their site would shed them at once.
-    setsid --fork "$lab" exec $site godwit run --set "engine=$engine" --set cpu_threshold=1000 --set memory_threshold=800 \
+    setsid --fork "$lab" exec $site godwit run --set "engine=$engine" --set cpu_threshold=1000 \
       --set dwell_ms=0 --set "verify_checkpoints=${GODWIT_ZDTM_VERIFY:-all}" </dev/null >"$results/$site.log" 2>&1
   done
   until=$((SECONDS + 120))

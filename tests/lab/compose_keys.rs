@@ -46,8 +46,7 @@ pub fn a_key_is_honoured_or_refused_until_its_loss_is_accepted(mesh: &Mesh) -> R
 
 #[test]
 fn each_pull_policy_asks_the_registry_only_when_it_is_due() -> Result<()> {
-    let lenient = Settings::default().with("strict_compose", false);
-    let mesh = Mesh::joined_in_lab(&[], &[lenient, Settings::default()])?;
+    let mesh = Mesh::joined_in_lab(&[], &[Settings::default(), Settings::default()])?;
     let (site, says) = (mesh.node(1).site(), |script: &str, expected: &str| says(&mesh, script, expected));
     site.lab().add(&["skopeo", "docker-registry"])?;
     site.shell(REGISTRY)?;
@@ -60,7 +59,7 @@ fn each_pull_policy_asks_the_registry_only_when_it_is_due() -> Result<()> {
     };
     let requests = || site.shell("grep -c ' /v2/.*/manifests/' /tmp/registry.log");
     let keys = "image: 'localhost:5000/${IMAGE:-app}', pull_policy: $POLICY, x-godwit: { site: '${SITE:-s2}' }";
-    write(&mesh, &format!("{keys}, pids_limit: 9"), "")?;
+    write(&mesh, &format!("{keys}, pids_limit: 9"), "x-godwit: { accept_losses: [pids_limit, pull_policy] }")?;
 
     push(1)?;
     let before = requests()?;

@@ -39,7 +39,8 @@ fn has_line(text: &str, words: &[&str]) -> Result<()> {
 
 #[test]
 fn an_auditor_finds_the_person_behind_each_action() -> Result<()> {
-    let mesh = Mesh::joined_in_lab(&["--cpus", "1", "--memory", "2g"], &[Settings::default(), Settings::default()])?;
+    let settings = Settings::default().with("ledger_names", "plain");
+    let mesh = Mesh::joined_in_lab(&["--cpus", "1", "--memory", "2g"], &[settings.clone(), settings])?;
     let (first, second, lab) = (mesh.node(1), mesh.node(2), mesh.node(1).site().lab());
     lab.adjust(3, &[])?;
     let (desktop, [url1, url2]) =

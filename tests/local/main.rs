@@ -27,6 +27,7 @@ mod renewals;
 mod requests;
 mod routers;
 mod seats;
+mod settings;
 mod spot_notice;
 mod syscalls;
 mod tracked;

@@ -20,16 +20,13 @@ const PORT: u16 = 4101;
 pub struct Settings(Vec<(String, String)>);
 
 impl Settings {
-    /// The thresholds that `up` and `join` write, with quick gossip and retries, and a detailed log. A drain, `migrate` and a
-    /// standby need no higher ones.
+    /// Quick gossip and retries, and a detailed log. A drain, `migrate` and a standby need no higher thresholds than the default.
     ///
     /// An overload must last an hour. A lab site measures its own cgroup of two cores, which a test's builds and clients fill for
     /// as long as the machine makes them take, and it would shed the container under test. Tests of `Settings::default()` shed.
     #[must_use]
     pub fn usual() -> Self {
         Self::default()
-            .with("cpu_threshold", 800)
-            .with("memory_threshold", 800)
             .with("overload_ms", 3_600_000)
             .with("retry_ms", 2000)
             .with("gossip_ms", 1000)
@@ -66,12 +63,6 @@ impl Settings {
             .with("memory_threshold", 1000)
             .with("dwell_ms", 0)
             .with("retry_ms", 0)
-    }
-
-    /// With the setting of a site that takes any operator's containers, and sends its own anywhere.
-    #[must_use]
-    pub fn open_to_all(self) -> Self {
-        self.with("other_operators", "all")
     }
 
     /// With another setting, as `godwit config --example` names it.

@@ -19,7 +19,6 @@ pub fn found(dir: &Path, validators: usize, sites: usize, guests: &[String], opt
     let init = |(at, node)| init_as(node, Some(if at < validators { "validator" } else { "member" }));
     let members = nodes.iter().enumerate().map(init).collect::<Result<Vec<_>>>()?;
     found_from(&nodes, &[&members, guests].concat(), options, &Settings::default())?;
-    nodes[validators..].iter().for_each(|node| node.run_with(Settings::default().with("retain", "auto").flags()));
     Ok(Mesh { nodes })
 }
 

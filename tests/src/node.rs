@@ -211,6 +211,10 @@ impl Node {
         command
             .args(["--config", &self.config(), "run"])
             .args(&*self.run_arguments.lock().expect("nobody panics with it"));
+        if matches!(self.place, Place::Here(_)) {
+            // Many sites share this machine's disk. A variable, because an earlier release refuses a flag that it does not know.
+            command.env("GODWIT_LEDGER_RESERVE_MB", "8");
+        }
         command.stdin(Stdio::null()).stdout(log.try_clone().context("share the log")?).stderr(log);
         *process = Some(command.spawn().with_context(|| format!("start {command:?}"))?);
         Ok(())

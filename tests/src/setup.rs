@@ -30,7 +30,6 @@ pub fn command(node: &Node, arguments: &[&str], settings: &Settings) -> Result<C
             // This machine's engine, network and /run are not the test's.
             (settings.clone().with("docker", format!("unix://{}", node.path("no-engine.sock"))))
                 .with("mdns", false)
-                .with("ledger_reserve_mb", 8)
                 .with("run_dir", "/tmp/godwit-tests")
                 .with("api_socket", node.socket())
                 .with("data_dir", node.data())

@@ -33,6 +33,7 @@ pub(super) fn policy(layers: &Layers) -> Result<Policy, BadConfig> {
             Bytes(layers.get("guest_memory_mb", parse::integer(6_u64, 1 << 30))? << 20),
         ),
         guest_service_images: layers.get("guest_service_images", image_patterns)?,
+        shared_images: layers.get("shared_images", image_patterns)?,
         deployer_devices: layers.get("deployer_devices", device_kinds)?,
         guest_devices: layers.get("guest_devices", device_kinds)?,
         entry_ports: layers.get("entry_ports", port_ranges)?,
@@ -47,15 +48,7 @@ impl Config {
     #[doc(hidden)]
     pub fn default_limits(&self, rules: u16) -> DefaultLimitsView {
         let (guest_cpu_m, guest_memory_bytes) = self.admission.guest_ceiling;
-        DefaultLimitsView { none: !self.has_default_limits && rules >= RECOVERY_RULES, guest_cpu_m, guest_memory_bytes }
-    }
-}
-
-pub(super) fn has_default_limits(value: &Value) -> Result<bool, String> {
-    match value.as_str() {
-        Some("fixed") => Ok(true),
-        Some("none") => Ok(false),
-        _ => Err("fixed or none".to_owned()),
+        DefaultLimitsView { none: rules >= RECOVERY_RULES, guest_cpu_m, guest_memory_bytes }
     }
 }
 

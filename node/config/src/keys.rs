@@ -94,7 +94,7 @@ pub const KEYS: &[Key] = &[
         "default_operators",
         "[]",
         "The operators whose sites may have the containers and services that are deployed here without `--operators`: \
-         \"own\" or public keys. With an empty list `other_operators` decides.",
+         \"own\" or public keys. An empty list stands for this operator and the hosts that it uses.",
     ),
     key("default_sites", "[]", "As `default_operators`, for `--sites`: names or ids of sites."),
     key("default_require", "[]", "As `default_operators`, for `--require`: tests of labels."),
@@ -117,19 +117,14 @@ pub const KEYS: &[Key] = &[
         "The cell ids and BSSIDs that this site serves, at most 16. Vehicles map their signals by them.",
     ),
     key(
-        "access_whole_state",
-        "true",
-        "Whether a vehicle may fetch the ledger's whole state, with everybody's containers. Only `godwit-client` 0.1.0 needs that.",
-    ),
-    key(
         "cpu_threshold",
-        "500",
+        "800",
         "CPU use above which the site offers containers, in thousandths, 1 to 1000. The site also declines a \
          container that could take it above this, except in a drain, for `godwit migrate` and as a standby.",
     ),
     key(
         "memory_threshold",
-        "500",
+        "800",
         "Memory use above which the site offers containers, in thousandths, 1 to 1000. The site also declines a \
          container that could take it above this, except in a drain, for `godwit migrate` and as a standby.",
     ),
@@ -273,7 +268,7 @@ pub const KEYS: &[Key] = &[
     key("warm_ttl_ms", "300000", "How long a warm copy is kept, in ms, 1000 to 86400000."),
     key(
         "retain",
-        r#""all""#,
+        r#""auto""#,
         "Number of newest blocks to keep, at least 64, or \"all\". A site that keeps all is an archive: it can be \
          audited from genesis, and fetches every block that it missed. Any other site verifies fewer signatures, and \
          catches up sooner after a long absence. \"auto\" is 100000, but `godwit follow`, and a validator that has all \
@@ -281,9 +276,9 @@ pub const KEYS: &[Key] = &[
     ),
     key(
         "ledger_limit_mb",
-        "0",
-        "Size of the ledger at which its oldest blocks go, in MiB. An archive puts them into a backup store, and without \
-         one gives them up. \"auto\" is a quarter of the disk, and half at an archive. 0 is no limit.",
+        r#""auto""#,
+        "Size of the ledger at which its oldest blocks go, in MiB, as far as an archive has them. An archive puts them into a \
+         backup store, and without one keeps them. \"auto\" is a quarter of the disk, and half at an archive. 0 is no limit.",
     ),
     key("expect_archive", "true", "Whether `godwit health` fails when the mesh has no archive."),
     key(
@@ -312,16 +307,10 @@ pub const KEYS: &[Key] = &[
     ),
     key(
         "guest_pod_fields",
-        r#"["annotations", "configMap"]"#,
+        "[]",
         "What the templates of other clusters' MobilePods may use here: \"annotations\", \"configMap\", \"priorityClassName\", \
          \"secret\", \"serviceAccount\" and \"tolerations\". With \"secret\" or \"serviceAccount\", every member of the mesh can \
          read the Secrets or use the accounts of `guest_namespaces`.",
-    ),
-    key(
-        "prefix_guest_labels",
-        "false",
-        "Whether the labels of other clusters' Pods get the prefix `guest.godwit.io`. Without it, every member of the mesh can \
-         join the Services of `guest_namespaces`.",
     ),
     key(
         "force_moves",
@@ -350,7 +339,7 @@ pub const KEYS: &[Key] = &[
     ),
     key(
         "return_after_drain",
-        "false",
+        "true",
         "Whether the containers that a drain moves away from this site come back once it is healthy again. \
          After `godwit reboot` they always do.",
     ),
@@ -379,20 +368,21 @@ pub const KEYS: &[Key] = &[
     ),
     key(
         "shutdown_drain_s",
-        "0",
+        "90",
         "The longest time for which a shutdown of the machine waits while the site moves its containers to other sites, in \
          seconds, up to 150. The drain ends with the next boot. With 0 a shutdown moves nothing.",
     ),
     key(
         "sleep_on_shutdown",
-        "false",
+        "true",
         "Whether the site puts its containers to sleep when the machine shuts down, and resumes them with their memory after \
          the boot. Otherwise they are stopped, and started again.",
     ),
     key(
         "keep_client_volumes_days",
-        "30",
-        "The days for which the site keeps the volumes of a client's own member after that client was unenrolled.",
+        r#""forever""#,
+        "The days after which the site deletes the volumes of a client's own member once that client was unenrolled. With \
+         \"forever\" they stay until a user removes them.",
     ),
     key(
         "vote",
@@ -400,21 +390,9 @@ pub const KEYS: &[Key] = &[
         "Whether the mesh may make this site a validator by itself. Turn it off on a machine that is often switched off.",
     ),
     key(
-        "other_operators",
-        r#""all""#,
-        "The other operators whose containers and memory this site takes: \"all\", or only those \"agreed\" by `godwit hosting` \
-         and those in `operators`. With \"agreed\", new containers also stay at the sites of this operator and its hosts.",
-    ),
-    key(
         "verify_checkpoints",
-        r#""none""#,
-        "The sites whose checkpoints this site verifies before CRIU reads them: \"none\", those of \"others\" than its operator, \
-         or \"all\".",
-    ),
-    key(
-        "tunnel_between_operators",
-        "false",
-        "Whether containers' packets take the encrypted tunnel to another operator's site, even if that is on the same network.",
+        r#""others""#,
+        "The sites whose checkpoints this site verifies before CRIU reads them: those of \"others\" than its operator, or \"all\".",
     ),
     key(
         "restore_from",
@@ -429,23 +407,11 @@ pub const KEYS: &[Key] = &[
     ),
     key(
         "guest_privileges",
-        r#"["ulimits"]"#,
+        "[]",
         "The privileges that such a guest may have: \"realtime\" for the ulimits rtprio and nice, \"ulimits\" for limits \
          above `ulimit_ceilings`, \"shared-ipc\" for an IPC namespace of a group, \
          and \"sysctls\" for those that can affect the host. \"host-paths\", \"devices\", \"privileged\", \
          \"host-network\", \"host-namespaces\" and \"unconfined\" open the host itself.",
-    ),
-    key(
-        "default_limits",
-        r#""fixed""#,
-        "The limits of a container that is deployed through this site and names none: `none`, as with Docker; \
-         or `fixed`: 1 core and 256 MiB, and 0.5 cores and 512 MiB in a Compose file.",
-    ),
-    key(
-        "strict_compose",
-        "false",
-        "Whether `apply` through this site refuses a Compose file with a key whose loss weakens isolation or changes \
-         what runs. Otherwise it warns.",
     ),
     key(
         "guest_cpu_m",
@@ -453,7 +419,7 @@ pub const KEYS: &[Key] = &[
         "The CPU limit of a guest's container that has none, in thousandths of a core, from 10.",
     ),
     key("guest_memory_mb", "1024", "The memory limit of a guest's container that has none, in MiB, from 6."),
-    key("guest_pids_limit", "0", "The most processes and threads in each guest's container; 0 for no limit."),
+    key("guest_pids_limit", "4096", "The most processes and threads in each guest's container; 0 for no limit."),
     key(
         "deployer_devices",
         r#"["nvidia.com/gpu"]"#,
@@ -466,21 +432,23 @@ pub const KEYS: &[Key] = &[
     ),
     key(
         "guest_service_images",
-        r#"["*"]"#,
+        "[]",
         "The images that other operators' services may start here: names, or prefixes that end with `*`. No prefix covers an \
          image id or a tenant's upload, and `*` alone covers no registry for which this site has a login.",
     ),
     key(
+        "shared_images",
+        "[]",
+        "The images of this site that tenants and other operators may run, beside their own and those that a registry gives \
+         without a login: names, or prefixes that end with `*`. No prefix covers a tenant's upload.",
+    ),
+    key(
         "deployer_capabilities",
-        r#"["ALL"]"#,
+        "[]",
         "The capabilities beyond Docker's default set that a deployer, a MobilePod or another site's command may have here, in \
          addition to `guest_capabilities`.",
     ),
-    key(
-        "deployer_privileges",
-        r#"["realtime", "ulimits"]"#,
-        "The privileges that they may have, in addition to `guest_privileges`.",
-    ),
+    key("deployer_privileges", "[]", "The privileges that they may have, in addition to `guest_privileges`."),
     key(
         "ulimit_ceilings",
         r#"["memlock=8388608", "msgqueue=819200"]"#,
@@ -514,13 +482,13 @@ pub const KEYS: &[Key] = &[
     key("api_tls_key", r#""""#, "PEM file with the key of `api_tls_cert`."),
     key(
         "registration",
-        r#""approval""#,
+        r#""invitation""#,
         "How users get an account: \"approval\" lets anyone register and wait for an admin; \"invitation\" needs an \
          admin's link.",
     ),
     key(
         "ledger_names",
-        r#""plain""#,
+        r#""hashed""#,
         "How records name this site's users, for every member and for good: \"plain\", or \"hashed\" for a keyed hash that \
          `godwit user disclose` reveals.",
     ),
@@ -529,15 +497,15 @@ pub const KEYS: &[Key] = &[
     key("oidc_device_secret_file", r#""""#, "File with the secret of `oidc_device_client_id`."),
     key(
         "guest_disk_mb",
-        "0",
+        "10240",
         "The disk space that each tenant and each other operator may use at this site for layers, volumes, logs and \
          images, in MiB, with 64 files for each MiB. 0 is no limit.",
     ),
     key(
         "ledger_reserve_mb",
-        "0",
-        "Disk space that is set aside for the ledger, in MiB; 256 suits most sites. Containers that go on filling a \
-         full disk are stopped. 0 sets nothing aside.",
+        "256",
+        "Disk space that is set aside for the ledger, in MiB. Containers that go on filling a full disk are paused until there \
+         is room. 0 sets nothing aside.",
     ),
     key(
         "image_limit_mb",
@@ -547,7 +515,7 @@ pub const KEYS: &[Key] = &[
     ),
     key(
         "image_min_free_mb",
-        "0",
+        "2048",
         "Free disk space below which the site removes the pulled and received images that nothing needs, in MiB. With 0 \
          and no `image_limit_mb`, pulled images stay.",
     ),

@@ -8,7 +8,7 @@ use toml::{Table, Value};
 
 use super::keys::{KEYS, help};
 use super::misspelling::nearest;
-use super::{Config, DEFAULT_FILE, parse};
+use super::{Config, DEFAULT_FILE, parse, removed};
 
 /// Variables that begin like settings and are none: they are the CLI's own.
 const OTHER_VARIABLES: [&str; 4] = ["GODWIT_CONFIG", "GODWIT_API", "GODWIT_API_TOKEN", "GODWIT_API_FINGERPRINT"];
@@ -174,11 +174,16 @@ impl Layers {
     }
 
     fn put(&mut self, key: &str, value: Value, place: Source) -> Result<(), BadConfig> {
+        if let Some(removed) = removed::find(key, &value) {
+            self.warnings.push(format!("{place}: {key} = {value} is ignored, so remove it: {}", removed.instead));
+            return Ok(());
+        }
         match self.values.get_mut(key) {
             Some(slot) => {
                 *slot = (value, place);
                 Ok(())
             }
+            None if removed::has_key(key) => Ok(()),
             None => Err(BadConfig::Unknown { place, key: key.to_owned() }),
         }
     }
@@ -187,10 +192,6 @@ impl Layers {
     pub(super) fn get<T>(&self, key: &str, parse: impl FnOnce(&Value) -> Result<T, String>) -> Result<T, BadConfig> {
         let (value, _) = &self.values[key];
         parse(value).map_err(|expected| self.refuse(key, &expected))
-    }
-
-    pub(super) fn is_default(&self, key: &str) -> bool {
-        self.values[key].1 == Source::Default
     }
 
     /// The refusal of a key's value.

@@ -14,7 +14,7 @@ mod keys;
 mod layers;
 mod misspelling;
 mod parse;
-mod recommended;
+mod removed;
 pub mod storage;
 
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
@@ -42,7 +42,6 @@ use layers::Layers;
 pub use layers::{BadConfig, Setting, Source};
 use libp2p::Multiaddr;
 use parse::Engine;
-pub use recommended::RECOMMENDED;
 
 /// Where the configuration is looked for unless `--config` names another file.
 pub const DEFAULT_FILE: &str = "/etc/godwit/godwit.toml";
@@ -71,9 +70,6 @@ pub struct Config {
     pub net: Net,
     /// Where and how the site serves vehicles.
     pub access: Access,
-    /// Whether a vehicle may fetch the whole state.
-    #[doc(hidden)]
-    pub access_whole_state: bool,
     /// The local API.
     pub api: Api,
     /// Thresholds for offering and accepting containers.
@@ -179,39 +175,26 @@ pub struct Config {
     /// Whether containers sleep through a shutdown of the machine.
     #[doc(hidden)]
     pub sleep_on_shutdown: bool,
-    /// The time for which the volumes of a former client's member are kept.
+    /// The time for which the volumes of a former client's member are kept; none is for ever.
     #[doc(hidden)]
-    pub keep_client_volumes: Millis,
+    pub keep_client_volumes: Option<Millis>,
     /// Whether the mesh may give this site a validator's seat by itself.
     #[doc(hidden)]
     pub vote: bool,
     /// The operators whose proposals and commands this site obeys, beside the author of its own mandate.
     pub operators: Vec<OperatorId>,
-    /// Whether this site takes another operator's containers only by an agreement.
-    #[doc(hidden)]
-    pub hosts_by_agreement: bool,
     /// The sites whose checkpoints this site verifies.
     #[doc(hidden)]
     pub verification: godwit_protocol::hosting::Verification,
-    /// Whether packets for another operator's site never take a direct route.
-    #[doc(hidden)]
-    pub tunnel_between_operators: bool,
     /// The sites whose checkpoints this site restores; all if absent.
     pub restore_from: Option<std::collections::BTreeSet<godwit_protocol::SiteId>>,
     /// The capabilities beyond Docker's default set that guests may have.
     pub guest_capabilities: godwit_protocol::application::AddedCapabilities,
     /// The grants and limits for deployers and guests.
     pub admission: godwit_containers::admission::Policy,
-    /// Whether a container that names no limits gets fixed ones.
-    pub has_default_limits: bool,
-    /// Whether `apply` refuses a Compose file that would lose a key.
-    #[doc(hidden)]
-    pub strict_compose: bool,
-    /// The recommended settings that this configuration leaves at their defaults.
-    pub recommended: Vec<&'static recommended::Recommended>,
     /// Logging.
     pub log: Log,
-    /// Warnings about unknown `GODWIT_*` variables.
+    /// Warnings about unknown `GODWIT_*` variables, and about values that are ignored.
     pub warnings: Vec<String>,
 }
 
@@ -304,19 +287,13 @@ impl Config {
         let deadline_scale = layers.get("deadline_scale", parse::integer(1, godwit_deadline::SCALE_MAX))?;
         let offer_window: u64 = layers.get("offer_window_ms", parse::integer(50, MAX_WINDOW.0))?;
         let net = Net::check(layers)?;
-        let mut guest_fields = layers.get("guest_pod_fields", parse::pod_fields)?;
-        guest_fields.extend(
-            layers
-                .get("prefix_guest_labels", parse::boolean)?
-                .then(|| godwit_containers::config::PREFIXED_LABELS.to_owned()),
-        );
         let kubernetes = KubernetesSettings {
             kubeconfig: layers.get("kubeconfig", parse::path)?,
             node: layers.get("kubernetes_node", parse::node_name)?,
             containerd: layers.get("containerd", parse::auto_or_path)?,
             address: net.address.0,
             guest_namespaces: layers.get("guest_namespaces", parse::namespaces)?,
-            guest_fields,
+            guest_fields: layers.get("guest_pod_fields", parse::pod_fields)?,
         };
         Ok(Self {
             data_dir: layers.get("data_dir", parse::path)?,
@@ -324,7 +301,6 @@ impl Config {
             genesis: layers.get("genesis", parse::path)?,
             key: layers.get("key", parse::path)?,
             access: Access::check(layers, &net)?,
-            access_whole_state: layers.get("access_whole_state", parse::boolean)?,
             net,
             api: Api::check(layers)?,
             limits: limits(layers)?,
@@ -390,21 +366,14 @@ impl Config {
             revive: layers.get("revive", parse::boolean)?,
             shutdown_drain: Millis(layers.get("shutdown_drain_s", parse::integer(0_u64, 150))? * 1_000),
             sleep_on_shutdown: layers.get("sleep_on_shutdown", parse::boolean)?,
-            keep_client_volumes: Millis(
-                layers.get("keep_client_volumes_days", parse::integer(0_u64, 36_500))? * 86_400_000,
-            ),
+            keep_client_volumes: layers.get("keep_client_volumes_days", parse::days_or_forever)?,
             revive_alone: layers.get("revive_alone", parse::boolean)?,
             vote: layers.get("vote", parse::boolean)?,
             operators: layers.get("operators", parse::operators)?,
-            hosts_by_agreement: layers.get("other_operators", parse::is_by_agreement)?,
             verification: layers.get("verify_checkpoints", parse::verification)?,
-            tunnel_between_operators: layers.get("tunnel_between_operators", parse::boolean)?,
             restore_from: layers.get("restore_from", parse::sites_or_all)?,
             guest_capabilities: layers.get("guest_capabilities", parse::capabilities)?,
             admission: admission::policy(layers)?,
-            has_default_limits: layers.get("default_limits", admission::has_default_limits)?,
-            strict_compose: layers.get("strict_compose", parse::boolean)?,
-            recommended: RECOMMENDED.iter().filter(|better| layers.is_default(better.key)).collect(),
             log: Log {
                 format: layers.get("log_format", parse::log_format)?,
                 filter: layers.get("log", parse::log_filter)?,

@@ -19,7 +19,7 @@ use godwit_protocol::constraints::{
 use godwit_protocol::hosting::Verification;
 use godwit_protocol::policy::facts::SiteClass;
 use godwit_protocol::policy::mobility::Mobility;
-use godwit_protocol::{OperatorId, SiteId};
+use godwit_protocol::{Millis, OperatorId, SiteId};
 use libp2p::Multiaddr;
 use libp2p::multiaddr::Protocol;
 use toml::Value;
@@ -66,6 +66,14 @@ pub(super) fn ledger_limit(value: &Value) -> Result<crate::LedgerLimit, String> 
         Err(_) if text(value) == Some("auto") => Ok(crate::LedgerLimit::Auto),
         Err(expected) => Err(format!("\"auto\", or {expected}")),
     }
+}
+
+pub(super) fn days_or_forever(value: &Value) -> Result<Option<Millis>, String> {
+    if text(value) == Some("forever") {
+        return Ok(None);
+    }
+    let days = integer(0_u64, 36_500)(value).map_err(|expected| format!("\"forever\", or {expected}"))?;
+    Ok(Some(Millis(days * 86_400_000)))
 }
 
 pub(super) fn boolean(value: &Value) -> Result<bool, String> {
@@ -204,20 +212,11 @@ pub(super) fn registration(value: &Value) -> Result<Registration, String> {
     }
 }
 
-pub(super) fn is_by_agreement(value: &Value) -> Result<bool, String> {
-    match text(value) {
-        Some("all") => Ok(false),
-        Some("agreed") => Ok(true),
-        _ => Err("\"all\" or \"agreed\"".to_owned()),
-    }
-}
-
 pub(super) fn verification(value: &Value) -> Result<Verification, String> {
     match text(value) {
-        Some("none") => Ok(Verification::None),
         Some("others") => Ok(Verification::Others),
         Some("all") => Ok(Verification::All),
-        _ => Err("\"none\", \"others\" or \"all\"".to_owned()),
+        _ => Err("\"others\" or \"all\"".to_owned()),
     }
 }
 

@@ -28,7 +28,7 @@ fn the_example_file_says_the_defaults() {
         .collect();
     let active = active.replace("\naddress = \"auto\"\n", "\naddress = \"192.0.2.9\"\n");
     let config = load(&active, &[], &[]).unwrap();
-    let unset = Config { recommended: Vec::new(), ..load("", &[], &[]).unwrap() };
+    let unset = load("", &[], &[]).unwrap();
     assert_eq!(format!("{config:?}"), format!("{unset:?}"));
     for key in KEYS {
         assert!(active.contains(&format!("\n{} = ", key.name)), "{} is missing in the example", key.name);
@@ -36,10 +36,22 @@ fn the_example_file_says_the_defaults() {
 }
 
 #[test]
-fn a_setting_is_recommended_until_it_is_set() {
-    let all: String = RECOMMENDED.iter().map(|better| format!("{} = {}\n", better.key, better.value)).collect();
-    assert!(load(&all, &[], &[]).unwrap().recommended.is_empty());
-    assert_eq!(load("guest_pids_limit = 0", &[], &[]).unwrap().recommended.len(), RECOMMENDED.len() - 1);
+fn a_removed_value_is_ignored_with_a_warning_wherever_it_is_given() {
+    let file = "other_operators = 'all'\nstrict_compose = false\nprefix_guest_labels = true";
+    let config = load(file, &[("GODWIT_DEFAULT_LIMITS", "fixed")], &[set("verify_checkpoints", "none")]).unwrap();
+    let named = ["other_operators", "strict_compose", "GODWIT_DEFAULT_LIMITS", "--set verify_checkpoints"];
+    assert_eq!(config.warnings.len(), named.len(), "{:?}", config.warnings);
+    assert!(named.iter().all(|key| config.warnings.iter().any(|one| one.contains(key))), "{:?}", config.warnings);
+    let unset = load("", &[], &[]).unwrap();
+    assert_eq!(format!("{:?}", Config { warnings: Vec::new(), ..config }), format!("{unset:?}"));
+}
+
+#[test]
+fn by_default_no_name_enters_the_ledger_no_guest_reads_a_cluster_and_no_volume_expires() {
+    let config = load("engine = 'kubernetes'", &[], &[]).unwrap();
+    assert!(config.api.hashes_names && config.keep_client_volumes.is_none());
+    assert!(matches!(config.engine, EngineKind::Kubernetes(settings) if settings.guest_fields.is_empty()));
+    assert_eq!(load("keep_client_volumes_days = 1", &[], &[]).unwrap().keep_client_volumes, Some(Millis(86_400_000)));
 }
 
 #[test]
@@ -50,11 +62,11 @@ fn the_defaults_are_the_documented_ones() {
     assert_eq!(config.engine, EngineKind::Docker("/var/run/docker.sock".into()));
     assert!(config.revive && !load("revive = false", &[], &[]).unwrap().revive);
     assert_eq!(config.net.listen.len(), 2);
-    assert_eq!(config.limits, Limits::default());
+    assert_eq!(config.limits, Limits { cpu: PerMille(800), memory: PerMille(800), ..Limits::default() });
     assert_eq!(config.patience, Timeouts::default());
     assert_eq!(config.offer_window, godwit_protocol::record::offer::DEFAULT_WINDOW);
     assert_eq!(config.warm, WarmLimits::default());
-    assert_eq!(config.retain, None);
+    assert!(config.retain.is_some() && config.validators_retain_all);
     assert_eq!(load("retain = 5000", &[("GODWIT_RETAIN", "6000")], &[]).unwrap().retain, Some(6000));
     assert!(config.api.loopback.is_none() && config.net.mdns && config.net.peers.is_empty());
     assert_eq!(config.net.reach, ReachSettings::default());
@@ -127,7 +139,6 @@ fn every_bad_value_is_refused_by_the_name_of_its_key() {
         ("network", "\"a\\u0007b\""),
         ("access_listen", "'4102'"),
         ("access_listen", "'0.0.0.0:0'"),
-        ("access_whole_state", "'perhaps'"),
         ("position", "'91,0'"),
         ("position", "'NaN,0'"),
         ("position", "44.5"),
@@ -140,7 +151,7 @@ fn every_bad_value_is_refused_by_the_name_of_its_key() {
         ("cpu_threshold", "0"),
         ("cpu_threshold", "1001"),
         ("memory_threshold", "-1"),
-        ("hysteresis", "500"),
+        ("hysteresis", "800"),
         ("dwell_ms", "-1"),
         ("offer_window_ms", "60001"),
         ("client_threshold_dbm", "5"),
@@ -169,7 +180,6 @@ fn every_bad_value_is_refused_by_the_name_of_its_key() {
         ("warm_budget", "'1g'"),
         ("warm_ttl_ms", "0"),
         ("operators", "['porto']"),
-        ("prefix_guest_labels", "3"),
         ("labels", "['north']"),
         ("default_operators", "3"),
         ("default_sites", "3"),
@@ -197,18 +207,15 @@ fn every_bad_value_is_refused_by_the_name_of_its_key() {
         ("containerd", "'containerd.sock'"),
         ("guest_namespaces", "['a/b']"),
         ("guest_pod_fields", "['hostPath']"),
-        ("other_operators", "'some'"),
         ("verify_checkpoints", "'some'"),
-        ("tunnel_between_operators", "'perhaps'"),
         ("restore_from", "['porto']"),
         ("guest_capabilities", "['FLY']"),
         ("guest_privileges", "['fly']"),
-        ("default_limits", "'some'"),
-        ("strict_compose", "'perhaps'"),
         ("guest_cpu_m", "0"),
         ("guest_memory_mb", "5"),
         ("guest_pids_limit", "-1"),
         ("guest_service_images", "['*/app']"),
+        ("shared_images", "['*/app']"),
         ("deployer_capabilities", "['FLY']"),
         ("deployer_privileges", "['fly']"),
         ("ulimit_ceilings", "['memlock=-1']"),

@@ -151,6 +151,3 @@ impl Config {
         deploy.local_ports().into_iter().filter(|port| !withheld.contains(port)).collect()
     }
 }
-
-/// The entry of [`KubernetesSettings::guest_fields`] for the setting `prefix_guest_labels`. That struct is released, and cannot grow.
-pub const PREFIXED_LABELS: &str = "prefixedLabels";

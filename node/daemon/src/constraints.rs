@@ -25,7 +25,7 @@ pub(super) fn with_defaults(context: &SiteContext, wanted: &ConstraintsView) -> 
     Ok(constraints)
 }
 
-/// With `other_operators = "agreed"`, narrows constraints that name neither sites nor operators to this operator and its hosts.
+/// Narrows constraints that name neither sites nor operators to this operator and its hosts.
 pub(super) fn keep_to_operator(context: &SiteContext, constraints: &mut Constraints) {
     let state = context.ledger.borrow().clone();
     if !constraints.operators.is_empty() || !constraints.sites.is_empty() || !context.hosting(&state).is_by_agreement {

@@ -241,7 +241,7 @@ impl SiteContext {
         hosting.has_operators = state.has_operators();
         let own = self.own_operator().filter(|_| state.rules() >= CONSTRAINT_RULES);
         hosting.operator = hosting.operator_of(self.me, own);
-        hosting.is_by_agreement = config.hosts_by_agreement && state.rules() >= CONSTRAINT_RULES;
+        hosting.is_by_agreement = state.rules() >= CONSTRAINT_RULES;
         hosting.obeyed.clone_from(&config.operators);
         hosting.partners = own.map(|own| state.partners(own).to_vec()).unwrap_or_default();
         hosting.verification = config.verification;

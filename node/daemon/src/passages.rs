@@ -48,8 +48,8 @@ pub(crate) fn of_container(core: &LoopCore, container: &ContainerId) -> Vec<Site
     all
 }
 
-/// Narrows a passage to another operator's site by the agreements. Its setting `other_operators` is not announced, so a site counts
-/// as needing them if it verifies checkpoints: `up` and `join` write both.
+/// Narrows a passage to another operator's site by the agreements. A site of 0.4.0 may take containers without one, and
+/// then verifies no checkpoints either.
 fn as_agreed(core: &LoopCore, container: &ContainerId, site: &SiteId, passage: PassageView) -> PassageView {
     let (state, own) = (core.ledger.state(), core.context.own_operator());
     let Some(host) = state.operator_of(site).filter(|host| Some(*host) != own) else { return passage };

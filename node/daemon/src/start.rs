@@ -185,7 +185,6 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
     let history = admit_members(&context, &mut ledger);
     let (access, vehicles) =
         Access::start(&context.net, ledger.committed().clone(), &tunnel, context.metrics.clone(), states.clone());
-    access.gateway.serve_whole_state(context.config.access_whole_state);
     let packets = Packets::start(&context.net, range, &tunnel, leaving, access.gateway.clone());
     let routes = recover_routes(&context, packets, &history);
 

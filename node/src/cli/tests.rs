@@ -10,7 +10,6 @@ use godwit_api::routes::Api;
 use godwit_api::serve::Listeners;
 use godwit_api::view::{ContainerState, DeclineView, OfferState};
 use godwit_project::client::containers::is_too_large;
-use godwit_project::deployment::limits;
 use godwit_project::deployment::mode::MoveMode;
 use godwit_project::terminal::output::layout::Layout;
 use godwit_protocol::container::Mode;
@@ -161,8 +160,8 @@ fn deploy_takes_all_that_it_documents() {
     let cli = parse(&line).unwrap();
     let Command::Deploy(args) = cli.command else { panic!("not deploy") };
     assert!(cli.json && args.stateless);
-    assert!(matches!(args.cpus, Some(limits::Limit::Given(cpus)) if cpus.0 == 500));
-    assert!(matches!(args.memory, Some(limits::Limit::Given(memory)) if memory.0 == 256 << 20));
+    assert!(matches!(args.cpus, Some(cpus) if cpus.0 == 500));
+    assert!(matches!(args.memory, Some(memory) if memory.0 == 256 << 20));
     assert_eq!((args.image.as_str(), args.gpu), ("cam:2", Some(1)));
     assert_eq!((args.ports.len(), args.max_delay.unwrap().0, args.clients.len()), (2, 50, 1));
     assert_eq!((args.mode, args.max_downtime.0, args.max_dependency.0), (Some(MoveMode::Hybrid), 2_000, 0));

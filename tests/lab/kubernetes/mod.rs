@@ -172,7 +172,7 @@ fn files_travel_secrets_are_the_targets_and_what_cannot_move_is_refused_before_t
         ensure!(offer.state == "ended" && steps.contains(cause) && !steps.contains("freeze"), "{steps}");
         Ok(())
     };
-    declined("`guest_pod_fields` lacks `secret`")?;
+    declined("`guest_pod_fields` lacks `configMap`")?;
     target.stop()?;
     target.run_with(vec!["--set".into(), r#"guest_pod_fields=["configMap", "secret", "serviceAccount"]"#.into()]);
     target.start()?;

@@ -35,7 +35,7 @@ pub fn a_constrained_container_never_reaches_the_other_operator(mesh: &Mesh) -> 
     let before = workload.remember()?;
     refuses(home, &["migrate", "secret", "--prefer", "s4"], "may not move to s4")?;
 
-    // Only the other operator's site bids, and it wins the container without constraints.
+    // Only the other operator's site bids, and it wins the container that may run at its hosts.
     for number in [2, 3] {
         mesh.node(number).say(&["drain", "--no-wait"])?;
     }
@@ -94,7 +94,9 @@ fn apply_keeps_constraints_and_deletes_nothing_that_another_operator_would_not_d
     write("1", json!({})).and_then(|()| home.say(&apply))?;
     home.say(&["update", "app", "--sites", "s1,s4"])?;
     write("2", json!({})).and_then(|()| home.say(&apply))?;
-    ensure!(home.line("app")?["confinement"]["summary"] == "--sites s1,s4");
+    ensure!(
+        home.line("app")?["confinement"]["summary"].as_str().is_some_and(|summary| summary.contains("--sites s1,s4"))
+    );
     let running = home.container("app")?.container;
     write("2", json!({ "sites": ["s4"] }))?;
     for action in ["constrained", "unchanged"] {

@@ -17,7 +17,7 @@ use resolver::Resolvers;
 /// The tenants of the first operator, whom s1 knows.
 const TENANTS: [&str; 2] = ["acme", "other"];
 
-/// Four sites made by `up`, `invite` and `join`, of which only s1 validates. They need no agreements on hosting.
+/// Four sites made by `up`, `invite` and `join`, of which only s1 validates. Each operator hosts the other.
 ///
 /// | site | operator | engine |
 /// | --- | --- | --- |
@@ -25,12 +25,13 @@ const TENANTS: [&str; 2] = ["acme", "other"];
 /// | s3 | the first | runc |
 /// | s4 | the second | Docker |
 fn two_operators() -> Result<Mesh> {
-    let (lab, settings) = (Lab::up(4, &[])?, Settings::usual().open_to_all().with("return_after_drain", false));
+    let (lab, settings) = (Lab::up(4, &[])?, Settings::usual().with("return_after_drain", false));
     let node = |number| Node::in_lab(&lab.site(number));
     let mut mesh = Mesh::up(node(1), &settings)?;
     mesh.join(node(2), &["--set", r#"labels=["region=north"]"#], &settings)?;
     mesh.join(node(3), &[], &settings.clone().with("engine", "runc"))?;
     mesh.join(node(4), &["--independent"], &settings)?;
+    mesh.hosts(1, 4).and_then(|()| mesh.hosts(4, 1))?;
     for tenant in TENANTS {
         mesh.node(1).say(&["tenant", "add", tenant])?;
     }

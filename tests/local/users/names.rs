@@ -4,7 +4,7 @@ use super::*;
 
 #[test]
 fn a_hashed_name_shows_only_after_its_disclosure_and_the_log_outlasts_a_kill() -> Result<()> {
-    let site = Site::up("users-hashed", &Settings::usual().with("ledger_names", "hashed"))?;
+    let site = Site::up("users-hashed", &Settings::usual())?;
     let (root, token) = (site.root(), site.user("anastasia", "admin", None)?);
     let mut add = root.godwit()?;
     add.env("GODWIT_API_TOKEN", text(&token["secret"])).args(["--api", &format!("http://{}", site.api)]);

@@ -37,8 +37,7 @@ const BATCH: usize = 32;
 
 const TRANSFER_DEADLINE: Duration = Duration::from_secs(60);
 
-const WHOLE_STATE_REFUSED: &str =
-    "a client asks for the whole state, and gets none: upgrade its godwit-client, or set `access_whole_state = true`";
+const WHOLE_STATE_REFUSED: &str = "a client asks for the whole state, and gets none: upgrade its godwit-client";
 
 /// The gateway's UDP socket. Dropping it closes all connections.
 #[derive(Debug)]
@@ -144,8 +143,7 @@ async fn answer(gateway: &Gateway, client: ClientId, mut send: SendStream, mut r
     } else {
         gateway.table().note_rules(client, UNSTATED_RULES);
         // Under earlier rules a mesh may have sites and clients of the second release.
-        let serves_whole_state =
-            gateway.table().serves_whole_state || directory.state().rules() < godwit_protocol::version::SCALE_RULES;
+        let serves_whole_state = directory.state().rules() < godwit_protocol::version::SCALE_RULES;
         if !serves_whole_state {
             static TOLD: Once = Once::new();
             TOLD.call_once(|| warn!(client = %client.short(), "{WHOLE_STATE_REFUSED}"));

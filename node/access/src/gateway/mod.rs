@@ -123,11 +123,6 @@ impl Gateway {
         Listener::bind(self.clone(), key, address)
     }
 
-    /// Sets whether a client may fetch the whole state, as one of the second release must. At first it may.
-    pub fn serve_whole_state(&self, serves: bool) {
-        self.table().serves_whole_state = serves;
-    }
-
     /// Follows the ledger. Clients are given the state only if it comes with its proof.
     pub fn follow(&self, state: State, proof: Option<Proof>) {
         self.table().follow(state, proof);

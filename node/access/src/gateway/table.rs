@@ -43,8 +43,6 @@ pub(super) struct Table {
     coverage_version: u64,
     /// None until a client needs them.
     bindings: Option<Bindings>,
-    /// Whether a client may fetch the whole directory.
-    pub serves_whole_state: bool,
     pub joins: Option<tokio::sync::mpsc::Sender<JoinCall>>,
     /// Enrolled clients only, so the ledger bounds their number.
     vehicles: HashMap<ClientId, Vehicle>,
@@ -139,7 +137,6 @@ impl Table {
             directory,
             coverage_version: 0,
             bindings: None,
-            serves_whole_state: true,
             joins: None,
             vehicles: HashMap::new(),
             repeated: Instant::now(),

@@ -113,7 +113,7 @@ pub struct HostingView {
     /// The public key of this site's operator.
     #[schema(value_type = Option<String>)]
     pub operator: Option<OperatorId>,
-    /// Whether this site refuses operators without an agreement, by the setting `other_operators`.
+    /// Whether this site refuses operators without an agreement, as it does once the mesh's rules name operators.
     pub is_by_agreement: bool,
     /// The operators that have a site, or with which this one has an agreement.
     pub partners: Vec<PartnerView>,

@@ -146,7 +146,7 @@ pub struct KeyLoss {
     pub key: String,
     /// The consequence.
     pub lost: String,
-    /// Whether the setting `strict_compose` lets it pass: the user has accepted it, or few images notice it.
+    /// Whether `apply` lets it pass: the user has accepted it, or few images notice it.
     pub tolerated: bool,
 }
 
@@ -192,7 +192,7 @@ pub enum ChangeOutcome {
 /// The facts by which `apply` judges a file's keys.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct ComposeSupport {
-    /// This site's setting `strict_compose`.
+    /// Whether `apply` refuses a key that it cannot honour. Always true.
     pub strict: bool,
     /// Whether this site can define fleets: the mesh is upgraded, and the site commands for an operator.
     #[serde(default)]

@@ -218,6 +218,8 @@ pub struct Policy {
     /// The CPU and memory limits of a guest's container that has none.
     pub guest_ceiling: (MilliCpu, Bytes),
     pub guest_service_images: Vec<String>,
+    /// The patterns of this site's images that guests may run.
+    pub shared_images: Vec<String>,
     /// The CDI kinds that a deployer may have, and those that a guest may.
     pub deployer_devices: Vec<String>,
     pub guest_devices: Vec<String>,

@@ -436,6 +436,7 @@ mod tests {
             guest_pids: None,
             guest_ceiling: (MilliCpu(1000), godwit_protocol::Bytes(1 << 30)),
             guest_service_images: Vec::new(),
+            shared_images: Vec::new(),
             deployer_devices: Vec::new(),
             guest_devices: Vec::new(),
             entry_ports: Vec::new(),

@@ -7,7 +7,7 @@
 use std::process::Command as Program;
 use std::sync::LazyLock;
 
-use godwit_config::{Config, RECOMMENDED, Setting};
+use godwit_config::{Config, Setting};
 use godwit_containers::admission::Privilege;
 use godwit_ledger::testing::{Mesh, container, key, register, site};
 use godwit_protocol::bounded::List;
@@ -102,10 +102,9 @@ fn gate(settings: &[(&str, &str)]) -> Gate {
     Gate::new(Config::load(Some("/dev/null".as_ref()), [], &flags).unwrap().admission)
 }
 
-/// The settings of `godwit up`, and one more.
+/// The default settings with one image lent, and one more setting.
 fn strict(key: &str, value: &str) -> Gate {
-    let recommended = RECOMMENDED.iter().map(|better| (better.key, better.value.trim_matches('"')));
-    gate(&recommended.chain([("guest_service_images", "app:1"), (key, value)]).collect::<Vec<_>>())
+    gate(&[("guest_service_images", "app:1"), (key, value)])
 }
 
 /// One user's deployment, and the settings of the site that judges it.
@@ -235,15 +234,10 @@ fn every_way_gives_every_asker_exactly_what_the_settings_grant() {
     let plain = (json!({ "cap_add": ["CHOWN"], "ulimits": { "nofile": { "soft": 1, "hard": 9 } } }), "privileges", "");
     for (options, setting, value) in privileged_options().into_iter().chain([plain]) {
         let pins = value.parse().is_ok_and(Privilege::pins);
-        let by_default = match value {
-            "ulimits" => "ALDG",
-            _ if pins || value == "sysctls" => "A",
-            _ => "ALD",
-        };
         let at_least = |cells| if value == "shared-ipc" { "ALD" } else { cells };
         // Each configuration with the cells that it admits.
         let configurations = [
-            (gate(&[]), by_default),
+            (strict("admins_from", ""), at_least("A")),
             (strict("admins_from", &site(FOREIGN).to_string()), at_least("A")),
             (strict("admins_from", "all"), at_least("AL")),
             (strict(&format!("deployer_{setting}"), value), "ALD"),

@@ -21,7 +21,7 @@ impl Commands {
     pub async fn hosting(self: Arc<Self>) -> Result<HostingView, ApiProblem> {
         let view = self.event_loop.core(|core| {
             let (context, state) = (&core.context, core.ledger.state());
-            let mut view = HostingView::new(context.own_operator(), context.config.hosts_by_agreement);
+            let mut view = HostingView::new(context.own_operator(), context.hosting(state).is_by_agreement);
             let Some(own) = context.own_operator() else { return view };
             let present = state.members().filter_map(|member| state.operator_of(&member.site));
             let all: BTreeSet<_> = present.chain(state.partners(own).iter().map(|its| its.operator)).collect();

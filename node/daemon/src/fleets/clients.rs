@@ -61,10 +61,11 @@ impl Commands {
             let has_member = || {
                 state.fleets().flat_map(|its| its.members.values()).any(|its| its.slot.client() == Some(left.client))
             };
+            let is_kept = self.context.config.keep_client_volumes.is_none_or(|keep| now().since(left.since) < keep);
             let settled = match state.client(&left.client) {
                 _ if left.awaits_volume(state) => continue,
                 Some(_) => Ok(()),
-                None if now().since(left.since) < self.context.config.keep_client_volumes || has_member() => continue,
+                None if is_kept || has_member() => continue,
                 None => self.delete_left_volumes(&left).await,
             };
             match settled {

@@ -87,8 +87,7 @@ impl Host {
         let (is_reached, answers) =
             (self.context.net.is_reached_at(&site, address.0), answers_probes(&self.core.site, &site));
         let state = self.core.ledger.committed();
-        let needs_tunnel =
-            self.context.config.tunnel_between_operators && !self.context.shares_operator_with(state, &site);
+        let needs_tunnel = !self.context.shares_operator_with(state, &site);
         if is_reached {
             self.core.routes.require_tunnel(address, needs_tunnel);
         }

@@ -30,7 +30,7 @@ impl ReadApi for Reads {
                 fleets,
                 fleet_directories: snapshot.state.rules() >= godwit_options::DIRECTORY_RULES,
                 cut_off: snapshot.standing.is_cut_off,
-                strict: parts.context.config.strict_compose,
+                strict: true,
                 architectures: snapshot.architectures(),
             })
         })

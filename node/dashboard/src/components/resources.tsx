@@ -22,7 +22,7 @@ interface Props {
   isUnlimited?: boolean;
 }
 
-/** The inputs of a deployment, which follow the site's setting `default_limits`. */
+/** The inputs of a deployment, whose limits are optional if the mesh's rules allow that. */
 export function DeploymentResources({ profile }: Pick<Props, "profile">) {
   const { data, isPending } = api.useQuery("get", "/v1/status");
   if (isPending) return null;

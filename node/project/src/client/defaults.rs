@@ -1,4 +1,4 @@
-//! Chooses the limits of a container that names none, by the site's setting `default_limits`.
+//! Chooses the limits of a container that names none. It gets none, unless the mesh's rules are too old for that.
 
 use std::sync::Once;
 
@@ -8,10 +8,12 @@ use godwit_protocol::version::RECOVERY_RULES;
 use godwit_protocol::{Bytes, MilliCpu};
 
 use super::ApiClient;
-use crate::deployment::limits::Limit;
 use crate::terminal::error::CliError;
 
-/// The fixed limits of a Compose service.
+/// The limits of a container under rules that demand some.
+pub const CONTAINER_LIMITS: (MilliCpu, Bytes) = (MilliCpu(1000), Bytes(256 << 20));
+
+/// The same for a Compose service.
 pub const SERVICE_LIMITS: (MilliCpu, Bytes) = (MilliCpu(500), Bytes(512 << 20));
 
 /// The defaults of the site that the command talks to.
@@ -37,13 +39,9 @@ impl SiteDefaults {
         })
     }
 
-    /// The limit to deploy with. A fixed one is raised to the reservation.
-    pub fn resolve<T: Default + Ord>(&self, limit: Limit<T>, reserved: Option<T>) -> T {
-        match limit {
-            Limit::Given(value) => value,
-            Limit::Fixed(value) if self.has_fixed_limits => value.max(reserved.unwrap_or_default()),
-            Limit::Fixed(_) => T::default(),
-        }
+    /// The limit to deploy with in place of one that is not given. A fixed one is raised to the reservation.
+    pub fn limit<T: Default + Ord>(&self, fixed: T, reserved: Option<T>) -> T {
+        if self.has_fixed_limits { fixed.max(reserved.unwrap_or_default()) } else { T::default() }
     }
 
     /// Sets the limits of a service's deployment: these, or else the site's default.
@@ -54,13 +52,13 @@ impl SiteDefaults {
         if self.has_fixed_limits && (cpu.is_none() || memory.is_none()) {
             self.limits_note.call_once(|| {
                 eprintln!(
-                    "note: a service without `cpus` gets 0.5 cores, and one without `mem_limit` 512 MiB; the setting \
-                     `default_limits = \"none\"` lifts that under rules {RECOVERY_RULES}"
+                    "note: a service without `cpus` gets 0.5 cores, and one without `mem_limit` 512 MiB; \
+                     upgrading the site and `godwit upgrade` lift that"
                 );
             });
         }
         let ReservationView { cpu_m, memory_bytes, .. } = wanted.reservation;
-        wanted.cpu_m = self.resolve(cpu.map_or(Limit::Fixed(SERVICE_LIMITS.0), Limit::Given), cpu_m);
-        wanted.memory_bytes = self.resolve(memory.map_or(Limit::Fixed(SERVICE_LIMITS.1), Limit::Given), memory_bytes);
+        wanted.cpu_m = cpu.unwrap_or_else(|| self.limit(SERVICE_LIMITS.0, cpu_m));
+        wanted.memory_bytes = memory.unwrap_or_else(|| self.limit(SERVICE_LIMITS.1, memory_bytes));
     }
 }

@@ -1,6 +1,6 @@
-//! Warns of the keys that a project runs without, or refuses it under the site's setting `strict_compose`.
+//! Refuses a project with keys that Godwit cannot honour, or warns of those whose loss the user has accepted.
 //!
-//! The setting guards a user against an oversight, and not the site against a user, who could as well delete the key.
+//! The refusal guards a user against an oversight, and not the site against a user, who could as well delete the key.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,9 +16,8 @@ use crate::terminal::error::{ApiError, CliError};
 
 impl Plan<'_> {
     /// Refuses the losses, or else prints them and adds them to the steps that they concern.
-    pub(super) async fn admit_losses(
+    pub(super) fn admit_losses(
         &mut self,
-        api: &ApiClient,
         mut losses: Vec<KeyLoss>,
         project: &Project,
         flags: &ApplyFlags,
@@ -31,7 +30,7 @@ impl Plan<'_> {
             *tolerated |= flags.accept_losses || project.accepted_losses.iter().any(is_named);
         }
         let open: Vec<_> = losses.iter().filter(|loss| !loss.tolerated).collect();
-        if !open.is_empty() && support(api).await?.strict {
+        if !open.is_empty() {
             return Err(refusal(&open));
         }
         losses.iter().for_each(|loss| eprintln!("warning: {}: {}", loss.key, loss.lost));
@@ -116,7 +115,7 @@ impl Sites {
     }
 }
 
-/// A site of an earlier release lacks the route, and the setting.
+/// A site of an earlier release lacks the route.
 pub(super) async fn support(api: &ApiClient) -> Result<ComposeSupport, ApiError> {
     match api.get(&["v1", "compose"], &[]).await {
         Err(ApiError::Refused(problem)) if matches!(problem.kind, Kind::NotFound | Kind::Forbidden) => {
@@ -139,7 +138,7 @@ pub(super) fn is_native(platform: &str, architecture: &str) -> bool {
 fn refusal(losses: &[&KeyLoss]) -> CliError {
     let keys: BTreeSet<_> = losses.iter().filter_map(|loss| loss.key.splitn(3, '.').last()).collect();
     CliError::Input {
-        what: "Godwit cannot honour these keys, so the site's setting `strict_compose` refuses the project".to_owned(),
+        what: "Godwit cannot honour these keys".to_owned(),
         reason: losses.iter().flat_map(|loss| ["\n  ", &loss.key, ": ", &loss.lost]).collect(),
         remedy: format!(
             "remove them, add `x-godwit: {{ accept_losses: [{}] }}` at the file's top level, or run `godwit apply \

@@ -118,7 +118,7 @@ impl<'a> Plan<'a> {
             plan.lost_platforms(api).await?,
         ]
         .concat();
-        plan.admit_losses(api, losses, project, flags).await?;
+        plan.admit_losses(losses, project, flags)?;
         plan.add_deployments(api, out).await?;
         plan.find_docker_project(api, project, flags, out).await?;
         plan.check_data(api, &project.name, flags, out).await?;
@@ -126,7 +126,7 @@ impl<'a> Plan<'a> {
         plan.scan_paths(api, out).await?;
         if !flags.skip_images {
             let losses = images::refresh_all(api, &mut plan.steps, out).await?;
-            plan.admit_losses(api, losses, project, flags).await?;
+            plan.admit_losses(losses, project, flags)?;
         }
         images::build_all(api, &mut plan.steps, flags, out).await?;
         for step in &mut plan.steps {

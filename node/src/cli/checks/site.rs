@@ -62,14 +62,6 @@ pub async fn checks(config: &Config) -> Vec<CheckResult> {
     }
     checks.extend(kept_validators(&config.api.socket).await);
     checks.extend(super::baseline::check(config).await);
-    let runs_pods = matches!(config.engine, godwit_containers::config::EngineKind::Kubernetes(_));
-    let recommended = config.recommended.iter().filter(|better| runs_pods || better.key != "prefix_guest_labels");
-    checks.extend(recommended.map(|better| CheckResult {
-        name: format!("setting {}", better.key),
-        verdict: Verdict::Warn,
-        found: format!("by default, {}", better.drawback),
-        remedy: Some(format!("set `{} = {}`, as `godwit up` does for a new site", better.key, better.value)),
-    }));
     checks
 }
 

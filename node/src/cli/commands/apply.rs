@@ -44,7 +44,7 @@ pub struct ApplyArgs {
     pub skip_unreachable: bool,
     #[command(flatten)]
     wait: crate::cli::fleet_changes::WaitArgs,
-    /// Only warn of the keys that the mesh does not honour, in spite of the setting `strict_compose`
+    /// Only warn of the keys that the mesh does not honour, instead of refusing the file
     #[arg(long)]
     pub accept_losses: bool,
     /// No effect: services always run in the background

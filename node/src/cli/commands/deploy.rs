@@ -7,12 +7,12 @@ use clap::builder::ArgPredicate::IsPresent;
 use godwit_api::view::{ChangeFleet, Deploy, FleetOptions, OnSiteLoss, ProfileView, ReservationView, Revise};
 use godwit_options::{HostAccess, OnDrain, build};
 use godwit_project::client::containers::{self, all_gpus, pending_note, warn_if_too_large};
-use godwit_project::client::defaults::SiteDefaults;
+use godwit_project::client::defaults::{CONTAINER_LIMITS, SiteDefaults};
 use godwit_project::client::{ApiClient, profiles, vehicles, volumes};
 use godwit_project::deployment::backup::ScheduleArgs;
 use godwit_project::deployment::constraints::ConstraintArgs;
 use godwit_project::deployment::devices::{self, HookArgs, ShareArgs};
-use godwit_project::deployment::limits::{self, Limit, LimitParser};
+use godwit_project::deployment::limits;
 use godwit_project::deployment::mode::MoveMode;
 use godwit_project::deployment::mounts::{self, Mount, MountList, PathUser, ProjectPaths};
 use godwit_project::deployment::ports::PortMapping;
@@ -70,12 +70,12 @@ pub struct DeployArgs {
     /// Take the limits, the kind, the priority and the tolerated delay from this profile
     #[arg(long, value_name = "NAME")]
     pub profile: Option<String>,
-    /// CPU limit in cores, in steps of 0.001; 0 for none, which is the default at a site with `default_limits = "none"`
-    #[arg(long, default_value = "1", default_value_if("profile", IsPresent, None), value_name = "CORES", value_parser = LimitParser(limits::cpus))]
-    pub cpus: Option<Limit<MilliCpu>>,
-    /// Memory limit, such as 256m, 1g or 1.5g; 0 for none, which is the default at a site with `default_limits = "none"`
-    #[arg(long, short, default_value = "256m", default_value_if("profile", IsPresent, None), value_name = "SIZE", value_parser = LimitParser(limits::memory))]
-    pub memory: Option<Limit<Bytes>>,
+    /// CPU limit in cores, in steps of 0.001; 0 for none [default: the profile's, or none]
+    #[arg(long, value_name = "CORES", value_parser = limits::cpus)]
+    pub cpus: Option<MilliCpu>,
+    /// Memory limit, such as 256m, 1g or 1.5g; 0 for none [default: the profile's, or none]
+    #[arg(long, short, value_name = "SIZE", value_parser = limits::memory)]
+    pub memory: Option<Bytes>,
     /// The cores that a site must have free to take the container [default: the limit, or else the measured use]
     #[arg(long, value_name = "CORES", value_parser = limits::cpus)]
     pub cpu_reservation: Option<MilliCpu>,
@@ -347,8 +347,8 @@ fn request(
     options.host.device_kinds = devices.device_kinds;
     let usual = profile.and_then(|profile| profile.gpu_share).filter(|_| args.gpu != Some(0));
     options.host.device_share = args.share.over(usual.or(devices.device_share));
-    let cpu = args.cpus.map(|limit| defaults.resolve(limit, args.cpu_reservation));
-    let memory = args.memory.map(|limit| defaults.resolve(limit, args.memory_reservation));
+    let cpu = args.cpus.or(profile.map(|profile| profile.cpu_m));
+    let memory = args.memory.or(profile.map(|profile| profile.memory_bytes));
     let from_files = args.env_files.iter().map(|file| run_options::env_file(file)).collect::<Result<Vec<_>, _>>()?;
     let mut deploy = Deploy {
         tenant: args.tenant.as_deref().map(|tenant| plain(tenant, "--tenant")).transpose()?,
@@ -358,8 +358,8 @@ fn request(
         name: args.name.as_deref().map(|name| plain(name, "--name")).transpose()?,
         profile: profile.map(|profile| Text::clipped(&profile.name)),
         reservation: build!(ReservationView { cpu_m: args.cpu_reservation, memory_bytes: args.memory_reservation }),
-        cpu_m: cpu.or(profile.map(|profile| profile.cpu_m)).unwrap_or_default(),
-        memory_bytes: memory.or(profile.map(|profile| profile.memory_bytes)).unwrap_or_default(),
+        cpu_m: cpu.unwrap_or_else(|| defaults.limit(CONTAINER_LIMITS.0, args.cpu_reservation)),
+        memory_bytes: memory.unwrap_or_else(|| defaults.limit(CONTAINER_LIMITS.1, args.memory_reservation)),
         gpu: gpus
             .and_then(|gpus| if let Gpus::Count(count) = gpus { Some(count) } else { None })
             .or(args.gpu)

@@ -99,9 +99,7 @@ pub async fn run(api: &ApiClient, command: HostingCommand, out: Out) -> Result<(
         }
     };
     out.show(&view, text)?;
-    let open =
-        "this site has `other_operators = \"all\"`: it takes any operator's containers, and sends its own anywhere";
-    let notes = view.notes.iter().map(String::as_str).chain(hint).chain((!view.is_by_agreement).then_some(open));
+    let notes = view.notes.iter().map(String::as_str).chain(hint);
     notes.for_each(|note| out.remark(&format!("note: {note}")));
     Ok(())
 }

@@ -140,9 +140,7 @@ impl Kubernetes {
         if owner.is_some_and(MobilePod::has_stand_in) {
             // Services, budgets and controllers count the stand-in.
             plan.template.labels.clear();
-        } else if owner.is_none_or(MobilePod::prefixes_labels)
-            && self.settings.guest_fields.contains(crate::config::PREFIXED_LABELS)
-        {
+        } else if owner.is_none_or(MobilePod::prefixes_labels) {
             plan.template.prefix_labels();
         }
         plan

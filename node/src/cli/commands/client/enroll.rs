@@ -128,7 +128,7 @@ Examples:
 
 Run it at a validator or at the site that enrolled the client. Containers that name the client still follow its signal
 reports until `godwit update CONTAINER --remove-client ID` unbinds it. Its own members of fleets are removed, and their
-sites keep their volumes for `keep_client_volumes_days`, 30 by default.")]
+sites keep their volumes until `godwit volume rm`, or for `keep_client_volumes_days`.")]
 pub struct UnenrollArgs {
     /// Client name, id or unique id prefix
     pub client: String,

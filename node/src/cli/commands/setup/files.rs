@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use ed25519_dalek::SigningKey;
 use godwit_config::storage::{key, operator};
-use godwit_config::{Config, DEFAULT_FILE, RECOMMENDED, example};
+use godwit_config::{Config, DEFAULT_FILE, example};
 use godwit_containers::engine::kubernetes::containerd;
 use godwit_file::WriteOptions;
 use godwit_project::terminal::error::CliError;
@@ -64,13 +64,6 @@ impl SiteFiles {
                  see docs/kubernetes-distributions.md",
             );
         }
-        // A site that has a genesis may run containers that depend on the defaults.
-        let recommended = match &before {
-            None => RECOMMENDED.iter().collect(),
-            Some(config) if config.genesis.exists() => Vec::new(),
-            Some(config) => config.recommended.clone(),
-        };
-        settings.extend(recommended.iter().map(|better| (better.key, better.value.to_owned())));
         settings.extend(args.set.iter().map(|(key, value)| (key.as_str(), literal(value))));
         if write(&file, &settings)? {
             out.remark(&format!("wrote the configuration {}", file.display()));
