@@ -29,6 +29,15 @@ fn a_site_declines_unlisted_sources_and_capabilities_that_it_does_not_grant() ->
     ensure!(reason("s2").is_some_and(|reason| reason.contains("guest_capabilities")), "{offer:?}");
     ensure!(reason("s3").is_some_and(|reason| reason.contains("restore_from")), "{offer:?}");
 
+    // No site grants this one, and `check` knows that.
+    deploy(source, &["--name", "strong", "--cap-add", "NET_ADMIN", "--stateless"], &[])?;
+    mesh.until("check has heard the other sites' grants", LONG, |_| {
+        let said = source.site().shell("! godwit check strong")?;
+        said.contains("`guest_capabilities`").then_some(()).context(said)
+    })?;
+    let checked = source.show(&["check", "stateful"])?;
+    ensure!(checked.lines().any(|line| line.contains("s2") && line.contains("SYS_NICE")), "{checked}");
+
     // A stateless container brings no checkpoint.
     deploy(source, &["--name", "stateless", "--cap-add", "SYS_NICE", "--stateless"], &[])?;
     let offer = mesh.migrate(source, "stateless", None)?;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use godwit_api::view::DefaultLimitsView;
-use godwit_containers::admission::{Grants, Policy, Privilege, Privileges, has_ceiling};
+use godwit_containers::admission::{FormerGrants, Grants, Policy, Privilege, Privileges, has_ceiling};
 use godwit_containers::network::lan::AddressRange;
 use godwit_protocol::version::RECOVERY_RULES;
 use godwit_protocol::{Bytes, MilliCpu};
@@ -41,6 +41,19 @@ pub(super) fn policy(layers: &Layers) -> Result<Policy, BadConfig> {
         lan_addresses: layers.get("lan_addresses", address_ranges)?,
         guest_lan_addresses: layers.get("guest_lan_addresses", address_ranges)?,
     })
+}
+
+/// The grants of 0.4.0's defaults, for each of their settings that the site leaves at its default.
+pub(super) fn former_grants(layers: &Layers) -> FormerGrants {
+    let unless_given = |key: &str, privileges| if layers.is_given(key) { Privileges::default() } else { privileges };
+    FormerGrants {
+        deployer: Grants {
+            capabilities: if layers.is_given("deployer_capabilities") { 0 } else { u64::MAX },
+            privileges: unless_given("deployer_privileges", Privileges::RELEASED),
+        },
+        guest: unless_given("guest_privileges", Privileges::from_iter([Privilege::Ulimits])),
+        lacks_pids_limit: !layers.is_given("guest_pids_limit"),
+    }
 }
 
 impl Config {

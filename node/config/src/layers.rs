@@ -1,6 +1,6 @@
 //! Merges defaults, the file, environment variables and flags, and remembers the source of each value for errors.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::{Path, PathBuf};
 
@@ -119,6 +119,8 @@ impl fmt::Display for Source {
 /// The value of each key with its source: defaults, below the file, below variables, below flags.
 pub(super) struct Layers {
     values: BTreeMap<String, (Value, Source)>,
+    /// The keys that were given, removed ones too, unless their value was ignored with a warning.
+    given: BTreeSet<String>,
     pub(super) warnings: Vec<String>,
 }
 
@@ -128,7 +130,7 @@ impl Layers {
         environment: impl IntoIterator<Item = (String, String)>,
         flags: &[Setting],
     ) -> Result<Self, BadConfig> {
-        let mut layers = Self { values: BTreeMap::new(), warnings: Vec::new() };
+        let mut layers = Self { values: BTreeMap::new(), given: BTreeSet::new(), warnings: Vec::new() };
         layers.add_defaults();
         layers.add_file(file)?;
         layers.add_environment(environment);
@@ -178,6 +180,7 @@ impl Layers {
             self.warnings.push(format!("{place}: {key} = {value} is ignored, so remove it: {}", removed.instead));
             return Ok(());
         }
+        self.given.insert(key.to_owned());
         match self.values.get_mut(key) {
             Some(slot) => {
                 *slot = (value, place);
@@ -192,6 +195,10 @@ impl Layers {
     pub(super) fn get<T>(&self, key: &str, parse: impl FnOnce(&Value) -> Result<T, String>) -> Result<T, BadConfig> {
         let (value, _) = &self.values[key];
         parse(value).map_err(|expected| self.refuse(key, &expected))
+    }
+
+    pub(super) fn is_given(&self, key: &str) -> bool {
+        self.given.contains(key)
     }
 
     /// The refusal of a key's value.

@@ -192,6 +192,10 @@ pub struct Config {
     pub guest_capabilities: godwit_protocol::application::AddedCapabilities,
     /// The grants and limits for deployers and guests.
     pub admission: godwit_containers::admission::Policy,
+    /// What the containers from before this site's upgrade may have beyond that.
+    pub former_grants: godwit_containers::admission::FormerGrants,
+    /// Whether 0.4.0, with these settings, let a new container run at any operator's sites.
+    pub was_open_to_all: bool,
     /// Logging.
     pub log: Log,
     /// Warnings about unknown `GODWIT_*` variables, and about values that are ignored.
@@ -374,6 +378,8 @@ impl Config {
             restore_from: layers.get("restore_from", parse::sites_or_all)?,
             guest_capabilities: layers.get("guest_capabilities", parse::capabilities)?,
             admission: admission::policy(layers)?,
+            former_grants: admission::former_grants(layers),
+            was_open_to_all: !layers.is_given("other_operators"),
             log: Log {
                 format: layers.get("log_format", parse::log_format)?,
                 filter: layers.get("log", parse::log_filter)?,

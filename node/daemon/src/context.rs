@@ -31,7 +31,7 @@ use tokio::sync::{broadcast, watch};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-use super::admission::Admission;
+use super::admission::{Admission, Inherited};
 use super::disk::DiskKeeper;
 use super::gossip::send_direct;
 use super::mesh_clock::MeshClock;
@@ -56,6 +56,7 @@ pub(super) struct SiteContext {
     pub ledger: watch::Receiver<State>,
     pub runtime: Arc<LazyRuntime>,
     pub gate: Gate,
+    pub inherited: Inherited,
     /// The repairs and the patches of CRIU that this site has.
     pub terms: godwit_checkpoint::inventory::Terms,
     /// Changes whenever a member connects or disconnects.
@@ -232,7 +233,8 @@ impl SiteContext {
 
     pub fn admission_at(&self, state: &State) -> Admission {
         let (sources, hosting, gate) = (self.config.restore_from.clone(), self.hosting(state), self.gate.clone());
-        Admission { me: self.me, operator: self.own_operator(), sources, hosting, gate, state: state.clone() }
+        let (operator, inherited) = (self.own_operator(), self.inherited.clone());
+        Admission { me: self.me, operator, sources, hosting, gate, inherited, state: state.clone() }
     }
 
     /// This site's policy towards other operators. Below rules 3 the ledger names no site's operator, so none counts as another's.

@@ -1,6 +1,7 @@
 //! Tells operators between which sites containers can move with their memory.
 
 use godwit_api::view::{MachineView, MachinesView, PassageVerdict, PassageView, SitePassage};
+use godwit_checkpoint::inventory::Obstacle;
 use godwit_options::clock::now;
 use godwit_protocol::constraints::Constraints;
 use godwit_protocol::hosting::Unwelcome;
@@ -24,13 +25,14 @@ fn view(passage: &Passage, source: &str, target: &str) -> PassageView {
 pub(crate) fn of_container(core: &LoopCore, container: &ContainerId) -> Vec<SitePassage> {
     let (state, me) = (core.ledger.state(), core.context.me);
     let to = |site: SiteId| {
-        let name = core.history.site(&site);
+        let (name, refusal) = (core.history.site(&site), refusal_at(core, container, site));
         let PassageView { verdict, cause } =
             match (state.exclusion(container, &site), core.site.passage(container, &site)) {
                 _ if site == me => PassageView { verdict: PassageVerdict::Here, cause: None },
                 (Some(exclusion), _) => {
                     PassageView { verdict: PassageVerdict::Never, cause: Some(exclusion.to_string()) }
                 }
+                (None, _) if refusal.is_some() => PassageView { verdict: PassageVerdict::Never, cause: refusal },
                 (None, Some(passage)) => {
                     as_agreed(core, container, &site, view(&passage, &core.history.site(&me), &name))
                 }
@@ -46,6 +48,23 @@ pub(crate) fn of_container(core: &LoopCore, container: &ContainerId) -> Vec<Site
         state.members().map(|member| member.site).filter(|site| state.is_eligible(site)).map(to).collect();
     all.sort_by(|one, other| one.name.cmp(&other.name));
     all
+}
+
+/// The reason why a site, by the grants that it announces, would decline a container's capabilities or privileges.
+fn refusal_at(core: &LoopCore, container: &ContainerId, site: SiteId) -> Option<String> {
+    let grants = core.site.announced(now(), &site)?.get()?;
+    core.context.admission().predict(site, grants, container).err().map(|refusal| refusal.to_string())
+}
+
+/// The obstacle of a container whose capabilities or privileges every other site that may run it would decline.
+pub(crate) fn declined_everywhere(core: &LoopCore, container: &ContainerId) -> Option<Obstacle> {
+    let state = core.ledger.state();
+    let others = state.members().map(|member| member.site).filter(|site| *site != core.context.me);
+    let targets = others.filter(|site| state.is_eligible(site) && state.allows(container, site));
+    let refusals: Option<Vec<_>> = targets.map(|site| Some((site, refusal_at(core, container, site)?))).collect();
+    let (site, refusal) = refusals?.into_iter().next()?;
+    let remedy = format!("{} says: {refusal}", core.history.site(&site));
+    Some(Obstacle::of_container("has capabilities or privileges that no other site grants it", &remedy))
 }
 
 /// Narrows a passage to another operator's site by the agreements. A site of 0.4.0 may take containers without one, and

@@ -110,6 +110,7 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
     let runtime =
         Arc::new(LazyRuntime::new(config.engine.clone(), engine).with_warm(warm.clone()).with_gate(gate.clone()));
     let (me, exemptions) = (SiteId::from(key.verifying_key()), super::failover::stored_exemptions(&config.data_dir));
+    let inherited = super::admission::Inherited::open(&config, ledger.state(), me);
     super::lan::fence_sleepers(&config.run_dir, ledger.state(), &runtime.sleepers, &exemptions)
         .context("fence the LAN addresses of protected sleepers")?;
     tokio::spawn(Arc::clone(&runtime).keep_firewall_open());
@@ -162,6 +163,7 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
         ledger: shared_state.subscribe(),
         runtime: runtime.clone(),
         gate,
+        inherited,
         terms,
         notices: notices.clone(),
         metrics: metrics.clone(),
@@ -264,6 +266,7 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
         super::lan::keep_ids(&context);
     }
     Arc::clone(&commands).keep_declared();
+    Arc::clone(&commands).constrain_inherited();
     Arc::clone(&commands).prune_archive();
     Arc::clone(&commands).keep_scratch_copies();
     Arc::clone(&commands).keep_reboots();
@@ -402,7 +405,6 @@ fn site_machine(
         .with_early_handoffs(config.early_handoffs)
         .with_mobility(config.mobility)
         .with_transfer_limit(config.transfer_limit.map(|limit| godwit_protocol::Bytes(limit.get())))
-        .with_guest_memory(config.admission.guest_ceiling.1)
         .with_admission(Admission {
             sources: config.restore_from.clone(),
             guest_capabilities: config.guest_capabilities,
@@ -411,6 +413,9 @@ fn site_machine(
             guest_namespaces: node.map(|node| node.guest_namespaces.clone()).unwrap_or_default(),
         })
         .with_coverage(config.access.coverage.clone());
+    // A site without an operator gives other sites' containers no ceiling.
+    let site =
+        if context.own_operator().is_some() { site.with_guest_memory(config.admission.guest_ceiling.1) } else { site };
     // A node's room also depends on the requests of other Pods, which the sample lacks.
     if node.is_some() { site } else { site.with_first_sample(sample.cpu, sample.memory) }
 }

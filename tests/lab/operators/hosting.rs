@@ -74,9 +74,48 @@ fn a_second_operator_gets_only_what_the_first_has_agreed_to() -> Result<()> {
     say(guest, "hosting use s1 --with-memory")?;
     refuses(guest, &["migrate", "second", "--prefer", "s1"], "may not move to s1")?;
     lab.move_to(&mut first, "s2")?;
+    an_upgrade_constrains_open_containers_and_health_names_the_agreements(&lab, first)?;
     let failures = lab.failures();
     ensure!(failures.is_empty(), "{failures}");
     Ok(())
+}
+
+/// Earlier releases left containers without constraints, and at other operators' sites without an agreement.
+fn an_upgrade_constrains_open_containers_and_health_names_the_agreements(
+    lab: &Resolvers,
+    mut abroad: Container,
+) -> Result<()> {
+    let (mesh, host, guest) = (lab.mesh, lab.mesh.node(HOST), lab.mesh.node(GUEST));
+    say(host, "update db --operators any")?;
+    say(guest, "update first --operators any")?;
+    lab.move_to(&mut abroad, "s1")?;
+    say(host, "hosting end s2")?;
+    say(guest, "hosting end s1")?;
+    for node in [host, guest] {
+        // A site that has run and lacks this file takes its start for the first after an upgrade.
+        node.stop()?;
+        node.site().shell("rm -f /var/lib/godwit/inherited.json")?;
+        node.start()?;
+    }
+    mesh.until("both containers have constraints", LONG, |mesh| {
+        mesh.agree(&mesh.nodes)?;
+        for line in [host.line("db")?, guest.line("first")?] {
+            ensure!(line["confinement"]["summary"].to_string().contains("--operators"), "{line}");
+        }
+        Ok(())
+    })?;
+    refuses(host, &["migrate", "db", "--prefer", "s2"], "may not move to s2")?;
+    for node in [host, guest] {
+        let health: Value = serde_json::from_str(&node.site().shell("godwit health --json || true")?)?;
+        let mut remedies = health["notes"].as_array().into_iter().flatten().filter_map(|note| note["remedy"].as_str());
+        let agreement = remedies.find_map(|remedy| remedy.split_once("godwit hosting "));
+        say(node, &format!("hosting {}", agreement.with_context(|| format!("{health}"))?.1))?;
+    }
+    mesh.until("the sites have heard each other", LONG, |_| {
+        ensure!(host.sites()?.iter().all(|site| site.capacity.is_some()), "s1 has not");
+        Ok(())
+    })?;
+    lab.move_to(&mut abroad, "s2")
 }
 
 #[test]

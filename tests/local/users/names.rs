@@ -23,7 +23,9 @@ fn a_hashed_name_shows_only_after_its_disclosure_and_the_log_outlasts_a_kill() -
     let disclosed: Value = root.ask(&["user", "disclose", "anastasia"])?;
     let (records, hashed) = (root.show(&["export", "--live"])?, text(&disclosed["ledger_name"]));
     ensure!(records.contains(hashed) && !records.contains("anastasia"), "{records}");
-    ensure!(root.show(&["log", "--user", hashed])?.contains("profile small"));
+    for name in [hashed, "anastasia"] {
+        ensure!(root.show(&["log", "--user", name])?.contains("profile small"), "{name}");
+    }
 
     let [genesis, log, report] = [root.genesis(), root.path("actions.log"), root.path("report.html")];
     let audit = ["audit", "--live", "--genesis", &genesis];

@@ -156,8 +156,19 @@ impl ReadApi for Adapter {
     }
 
     fn search(&self, caller: Caller, query: RecordQuery) -> Pending<RecordPage> {
-        let RecordQuery { id, container, site, kind, text, cursor, most, user: None, since_ms: None, until_ms: None } =
-            query
+        let RecordQuery {
+            id,
+            container,
+            site,
+            kind,
+            text,
+            cursor,
+            most,
+            user: None,
+            since_ms: None,
+            until_ms: None,
+            ..
+        } = query
         else {
             return Pending::unsupported("a search by user or time");
         };

@@ -13,6 +13,7 @@ use crate::body::Params;
 use crate::caller::Caller;
 use crate::csv::{cell, encode};
 use crate::error::ApiProblem;
+use crate::users::Users;
 use crate::view::{ActorView, ContainerView, FoundRecord, Move, RecordQuery};
 
 /// Each column's heading, and its cell in a row.
@@ -99,8 +100,10 @@ async fn export_handoffs(State(api): State<Api>, caller: Caller) -> Result<Respo
 async fn export_records(
     State(api): State<Api>,
     caller: Caller,
+    users: Result<Users, ApiProblem>,
     Params(filter): Params<RecordQuery>,
 ) -> Result<Response, ApiProblem> {
+    let filter = users.iter().fold(filter, |filter, users| users.with_hashes(&caller, filter));
     let filter = RecordQuery { most: filter.most.or(Some(PAGE)), ..filter };
     // The first page comes before the headers, so that a bad filter gets its status.
     let first = api.site.reads.search(caller.clone(), filter.clone()).await?;

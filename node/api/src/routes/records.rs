@@ -16,6 +16,7 @@ use super::{Answer, Api};
 use crate::body::Params;
 use crate::caller::Caller;
 use crate::error::{ApiProblem, Kind};
+use crate::users::Users;
 use crate::view::{ProofCheck, RecordPage, RecordQuery};
 
 /// Proofs in memory at a time: each may have 4 MiB.
@@ -34,8 +35,10 @@ pub(super) fn described() -> OpenApiRouter<Api> {
 async fn search_records(
     State(api): State<Api>,
     caller: Caller,
+    users: Result<Users, ApiProblem>,
     Params(filter): Params<RecordQuery>,
 ) -> Answer<RecordPage> {
+    let filter = users.iter().fold(filter, |filter, users| users.with_hashes(&caller, filter));
     api.site.reads.search(caller, filter).await.map(Json)
 }
 

@@ -9,9 +9,10 @@ use super::Users;
 use super::accounts::{Account, normal};
 use super::provided::PREFIX;
 use super::store::{Batch, Row, Store};
+use crate::caller::{Caller, UserRole};
 use crate::error::ApiProblem;
 use crate::evidence::hashed_name;
-use crate::view::{ActionView, Disclosure};
+use crate::view::{ActionView, Disclosure, RecordQuery};
 
 /// The store's random keys.
 #[derive(Serialize, Deserialize)]
@@ -60,6 +61,14 @@ impl Users {
     pub fn actor(&self, action: &ActionView, via: Via) -> Option<Actor> {
         let entry = Some(LogEntry { sequence: action.sequence, time: action.time_ms });
         Some(Actor { name: Text::clipped(action.ledger_name.as_ref()?), via, site: self.0.naming.get()?.site, entry })
+    }
+
+    /// Lets a search by user find that user's hashes too. Only an admin or the user may link the two.
+    pub(crate) fn with_hashes(&self, caller: &Caller, query: RecordQuery) -> RecordQuery {
+        let names = query.user.iter().flat_map(|user| [normal(user), format!("{PREFIX}{}", normal(user))]);
+        let known = names.filter(|name| caller.role == UserRole::Admin || *name == caller.name);
+        let user_hashes = known.map(|name| hashed_name(&name, &self.key_for(&name))).collect();
+        RecordQuery { user_hashes, ..query }
     }
 
     fn key_for(&self, user: &str) -> Hash {

@@ -27,6 +27,9 @@ pub struct RecordQuery {
     pub most: Option<u16>,
     /// The user who caused the record, or a Kubernetes object's `NAMESPACE/NAME`.
     pub user: Option<String>,
+    /// The hashes under which this site has written that user into the ledger, if the caller may know them.
+    #[serde(skip)]
+    pub user_hashes: Vec<String>,
     /// The earliest block time, in ms since the Unix epoch.
     pub since_ms: Option<u64>,
     /// The latest block time, in ms since the Unix epoch.

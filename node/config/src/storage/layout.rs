@@ -66,6 +66,9 @@ pub const UPLOADS: &str = "uploads";
 /// One directory for each open handoff. The run directory has one of the same name.
 pub const HANDOFFS: &str = "handoffs";
 
+/// The containers that the mesh had when this site was upgraded from a release with laxer defaults.
+pub const INHERITED: &str = "inherited.json";
+
 /// The site that each local container came from.
 pub const ORIGINS: &str = "origins";
 

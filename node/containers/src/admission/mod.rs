@@ -12,7 +12,9 @@ use std::sync::{Arc, Weak};
 pub use entry_ports::PortRefusal;
 pub use godwit_options::Refusal;
 use parking_lot::Mutex;
-pub use policy::{Asker, Demands, Grants, Policy, Privilege, Privileges, Request, ServiceImage, SiteLimits};
+pub use policy::{
+    Asker, Demands, FormerGrants, Grants, Policy, Privilege, Privileges, Request, ServiceImage, SiteLimits,
+};
 pub use ulimits::has_ceiling;
 
 use super::{Deploy, ErrorKind};

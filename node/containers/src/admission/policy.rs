@@ -124,10 +124,30 @@ impl FromIterator<Privilege> for Privileges {
 }
 
 /// The capabilities beyond Docker's default set, and the privileges, that the settings grant to one kind of asker.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub struct Grants {
     pub capabilities: u64,
     pub privileges: Privileges,
+}
+
+/// What the defaults of 0.4.0 granted beyond the present ones. It holds for the containers that existed when the site was upgraded.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub struct FormerGrants {
+    pub deployer: Grants,
+    pub guest: Privileges,
+    pub lacks_pids_limit: bool,
+}
+
+impl FormerGrants {
+    /// The grants that both have.
+    #[must_use]
+    pub const fn within(mut self, other: Self) -> Self {
+        self.deployer.capabilities &= other.deployer.capabilities;
+        self.deployer.privileges.0 &= other.deployer.privileges.0;
+        self.guest.0 &= other.guest.0;
+        self.lacks_pids_limit &= other.lacks_pids_limit;
+        self
+    }
 }
 
 /// The parts of a specification that admission judges.
@@ -155,6 +175,10 @@ pub struct Request {
     pub registered: Option<Privileges>,
     /// Whether one of this operator's sites deployed it with a release without admission. It keeps the limits that it had.
     pub keeps_limits: bool,
+    /// What an arriving container keeps from before this site's upgrade.
+    pub former: FormerGrants,
+    /// Whether this site has no operator. It has no budgets either, so a ceiling would bound only containers that name no limits.
+    pub lacks_operator: bool,
     /// The image of a service, which this site would look up by name.
     pub service_image: Option<ServiceImage>,
     /// Whether the mesh's rules let this site go back to an earlier release, which must then be able to read the container.
@@ -173,6 +197,8 @@ impl From<Asker> for Request {
             is_command: false,
             registered: None,
             keeps_limits: false,
+            former: FormerGrants::default(),
+            lacks_operator: false,
             service_image: None,
             may_downgrade: false,
             verifies_checkpoint: false,
@@ -324,7 +350,10 @@ impl Policy {
                 "choose such a site, or deploy the container without the Docker API",
             ));
         }
-        let (guest, deployer) = (self.guest, self.deployer);
+        let (mut guest, mut deployer) = (self.guest, self.deployer);
+        guest.privileges.0 |= request.former.guest.0;
+        deployer.capabilities |= request.former.deployer.capabilities;
+        deployer.privileges.0 |= request.former.deployer.privileges.0;
         let (whom, prefix, mut grants) = match request.asker {
             Asker::Admin => return Ok(SiteLimits::default()),
             Asker::Deployer => ("a deployer", "deployer", deployer),
@@ -359,8 +388,12 @@ impl Policy {
                 format!("this site does not run the image {} for another operator's service", image.reference),
                 "its operator can add the image's name to the setting `guest_service_images`",
             )),
-            _ if request.lacks_commands => Ok(SiteLimits { pids: None, ceiling: None, ..self.guest_limits(demands) }),
-            (Asker::Tenant | Asker::OtherOperator, _) if !request.keeps_limits => Ok(self.guest_limits(demands)),
+            _ if request.lacks_commands => {
+                Ok(SiteLimits { pids: None, ceiling: None, ..self.guest_limits(request, demands) })
+            }
+            (Asker::Tenant | Asker::OtherOperator, _) if !request.keeps_limits => {
+                Ok(self.guest_limits(request, demands))
+            }
             _ => Ok(SiteLimits::default()),
         }
     }
@@ -399,17 +432,19 @@ impl Policy {
         ))
     }
 
-    fn guest_limits(&self, demands: Demands) -> SiteLimits {
+    fn guest_limits(&self, request: &Request, demands: Demands) -> SiteLimits {
         let has = |name: &str| capability_bits(&[name.to_owned()]).is_ok_and(|bit| demands.capabilities & bit != 0);
         // A container that was granted `SYS_RESOURCE` may raise its own limits.
-        let lacks = |privilege| !self.guest.privileges.has(privilege) && !has("SYS_RESOURCE");
+        let lacks = |privilege| {
+            !self.guest.privileges.has(privilege) && !request.former.guest.has(privilege) && !has("SYS_RESOURCE")
+        };
         let mut ulimits = if lacks(Privilege::Ulimits) { self.ulimit_ceilings.clone() } else { BTreeMap::new() };
         if lacks(Privilege::Realtime) {
             ulimits.extend(UNPRIORITISED.map(|(name, most)| (name.to_owned(), most)));
         }
         SiteLimits {
-            pids: self.guest_pids,
-            ceiling: Some(self.guest_ceiling),
+            pids: self.guest_pids.filter(|_| !request.former.lacks_pids_limit),
+            ceiling: (!request.lacks_operator).then_some(self.guest_ceiling),
             ulimits,
             is_unprioritised: lacks(Privilege::Realtime) && !has("SYS_NICE"),
             ..SiteLimits::default()

@@ -6,11 +6,14 @@
 //!
 //! Invariant: no other module of the daemon chooses an [`Asker`]. A way passes on what it knows: a user, a mandate, a container's id.
 
+mod announced;
+mod inherited;
 #[cfg(test)]
 mod tests;
 
 use std::collections::BTreeSet;
 
+pub(super) use announced::AnnouncedGrants;
 use godwit_api::caller::{Caller, UserRole};
 use godwit_api::view::Deploy;
 use godwit_containers::admission::{
@@ -25,6 +28,7 @@ use godwit_protocol::hosting::{DefinedBy, Hosting};
 use godwit_protocol::operator::{Home, Mandate};
 use godwit_protocol::version::{RECOVERY_RULES, TAGGED_RULES};
 use godwit_protocol::{ContainerId, OperatorId, Signed, SiteId};
+pub(super) use inherited::Inherited;
 use serde::{Deserialize, Serialize};
 
 /// Marks an admin in the `user` of a command, whose released format has no field for a role. No user's name begins so.
@@ -118,6 +122,7 @@ pub(super) struct Admission {
     pub sources: Option<BTreeSet<SiteId>>,
     pub hosting: Hosting,
     pub gate: Gate,
+    pub inherited: Inherited,
     pub state: State,
 }
 
@@ -352,7 +357,9 @@ impl Admission {
         let is_mute = own_mandate.is_some_and(|mandate| !mandate.body.commands);
         let meets_mute_site =
             home.is_some_and(|home| home.site != self.me && (is_mute || !self.is_commanded(container, &home)));
-        Request { registered, keeps_limits, meets_mute_site, ..request }
+        let former = self.inherited.grants_for(container);
+        let lacks_operator = self.operator.is_none() && request.asker == Asker::OtherOperator;
+        Request { registered, keeps_limits, meets_mute_site, former, lacks_operator, ..request }
     }
 
     /// Whether a site with a mandate for commands has made the revision in force of one of this operator's containers.

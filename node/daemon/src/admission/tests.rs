@@ -158,6 +158,7 @@ impl Case {
             sources: None,
             hosting: Hosting::default(),
             gate,
+            inherited: Inherited::default(),
             state: self.state.clone(),
         }
     }
@@ -333,6 +334,48 @@ fn guests_get_the_sites_limits_unless_its_own_operator_deployed_them_with_an_ear
         case.commit(Attributes::default());
         assert_eq!(pids(&case), (at == FOREIGN).then_some(50), "{asker:?}");
     }
+}
+
+/// The judge after its first start with these settings. `has_run` says whether an earlier release has run there.
+fn upgraded(case: &Case, has_run: bool, settings: &str) -> (Admission, tempfile::TempDir, Config) {
+    let data = tempfile::tempdir().unwrap();
+    let file = data.path().join("godwit.toml");
+    std::fs::write(&file, format!("address = '192.0.2.9'\ndata_dir = '{}'\n{settings}", data.path().display()))
+        .unwrap();
+    if has_run {
+        std::fs::write(data.path().join(godwit_config::storage::layout::BEGUN), "1").unwrap();
+    }
+    let config = Config::load(Some(&file), [], &[]).unwrap();
+    let inherited = Inherited::open(&config, &case.state, site(HERE));
+    (Admission { inherited, ..case.admission(HERE, Gate::new(config.admission.clone())) }, data, config)
+}
+
+#[test]
+fn a_container_from_before_the_upgrade_keeps_what_the_former_defaults_granted_and_gains_nothing() {
+    let mut case = Case::new((SISTER, UserRole::Deployer, None), &json!({ "cap_add": ["NET_ADMIN"] }));
+    let arrives =
+        |judge: &Admission, case: &Case| judge.admit(&Way::Takeover(container(1)), &case.spec(), None).is_ok();
+    let (_, _data, config) = upgraded(&case, true, "");
+    case.registered();
+    let inherited = Inherited::open(&config, &case.state, site(HERE));
+    assert!(!arrives(&Admission { inherited, ..case.judge() }, &case), "it was deployed after the upgrade");
+    assert!(!arrives(&upgraded(&case, false, "").0, &case), "the site is new");
+    assert!(!arrives(&upgraded(&case, true, "deployer_capabilities = []").0, &case), "the site has never granted it");
+
+    let (judge, ..) = upgraded(&case, true, "");
+    assert!(arrives(&judge, &case) && judge.check(&Way::Exec(case.principal()), &container(1)).is_err());
+    case.deploy.options.cap_add = vec!["SYS_ADMIN".into()];
+    assert!(!arrives(&judge, &case));
+}
+
+#[test]
+fn a_site_without_an_operator_gives_other_sites_containers_no_ceiling() {
+    let mut case = Case::new((FOREIGN, UserRole::Admin, None), &json!({}));
+    let judge = case.registered().judge();
+    let limits =
+        |judge: &Admission| judge.admit(&Way::Handoff(container(1)), &case.spec(), None).unwrap().limits().clone();
+    let without = limits(&Admission { operator: None, ..judge.clone() });
+    assert!(limits(&judge).ceiling.is_some() && without.ceiling.is_none() && without.pids.is_some());
 }
 
 #[test]

@@ -56,6 +56,8 @@ impl Commands {
     pub(super) async fn check_here(&self, container: ContainerId, inventory: bool) -> Result<CheckView, ApiProblem> {
         self.event_loop.core(move |core| core.check(&container, Request::Access)).await??;
         let (stopped, obstacle) = self.lifecycle.inspect_for_move(container).await?;
+        let obstacle =
+            obstacle.or(self.event_loop.core(move |core| passages::declined_everywhere(core, &container)).await?);
         let mut found = match stopped {
             true => Movability::default(),
             false => self.context.runtime.movability(container, inventory).await.map_err(engine)?,

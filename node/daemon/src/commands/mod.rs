@@ -19,6 +19,7 @@ pub(crate) mod execute;
 mod host;
 mod hosting;
 mod images;
+mod inherited;
 mod inspect;
 mod lines;
 mod logs;

@@ -21,6 +21,7 @@ use super::book::Entry;
 use super::preview::LAG_MAX;
 use super::wire::{Answer, Request};
 use super::{Governance, conflict};
+use crate::admission::AnnouncedGrants;
 use crate::history::describe::mesh_change;
 use crate::keeper::{Next, Outcome, Retry, changes};
 use crate::loop_core::LoopCore;
@@ -80,7 +81,7 @@ pub(super) fn turns_ahead(core: &LoopCore) -> u32 {
 }
 
 impl Governance {
-    /// Sets this site's candidacy and its last recovery in its announcements.
+    /// Sets this site's candidacy, its grants and its last recovery in its announcements.
     pub fn announce(&self, core: &mut LoopCore) {
         let is_own_departure =
             |entry: &Entry| entry.is_pending() && entry.proposer == self.me() && entry.is_departure();
@@ -96,6 +97,7 @@ impl Governance {
         let state = core.ledger.committed();
         let candidacy = (state.wanted_validators() > 0).then_some(Candidacy(willingness));
         let attributes = candidacy.iter().fold(core.empty_slots.clone(), Attributes::with);
+        let attributes = attributes.with(&AnnouncedGrants::of(self.context.gate.policy(), &self.context.inherited));
         core.site.announce_also(state.last_recovery().iter().fold(attributes, Attributes::with));
     }
 

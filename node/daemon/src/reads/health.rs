@@ -244,6 +244,7 @@ impl Snapshot {
                 ),
             }))
             .chain(leftovers)
+            .chain(self.judge_agreements(&parts.context))
             .chain(self.judge_ephemeral_sites(is_away))
             .chain(godwit_space::health_note(&parts.context.config.data_dir))
             .chain(filling)

@@ -40,10 +40,10 @@ impl Stored<'_> {
 
     /// The container that a record is about, if the caller may see it.
     pub fn subject(self, caller: &Caller, message: &Message) -> Option<ContainerId> {
-        let (container, site, kind, text, user, offers, found) = Default::default();
+        let (container, site, kind, text, names, offers, found) = Default::default();
         let (ledger, period) = (self, 0..=u64::MAX);
         let mut search =
-            Search { ledger, caller, container, site, kind, text, user, period, most: 0, work: 0, offers, found };
+            Search { ledger, caller, container, site, kind, text, names, period, most: 0, work: 0, offers, found };
         search.container_of(message.untagged()).ok()?.filter(|id| self.snapshot.shows(caller, id))
     }
 
@@ -59,7 +59,7 @@ impl Stored<'_> {
             site: condition("site", filter.site.as_deref())?,
             kind: condition("kind", filter.kind.as_deref())?,
             text: condition("text", filter.text.as_deref())?,
-            user: condition("user", filter.user.as_deref())?,
+            names: condition("user", filter.user.as_deref())?.into_iter().chain(filter.user_hashes.clone()).collect(),
             period: filter.since_ms.unwrap_or(0)..=filter.until_ms.unwrap_or(u64::MAX),
             most: most.into(),
             work,
@@ -105,7 +105,8 @@ struct Search<'a> {
     site: Option<String>,
     kind: Option<String>,
     text: Option<String>,
-    user: Option<String>,
+    /// The wanted user, by name and by hashes; empty for any user.
+    names: Vec<String>,
     /// Of block times, in ms.
     period: RangeInclusive<u64>,
     most: usize,
@@ -183,7 +184,7 @@ impl Search<'_> {
             return Ok(());
         }
         let is_by = |user: &String| snapshot.history.actor_of(&record.body.message).is_some_and(|actor| actor.is(user));
-        if !self.period.contains(&header.time.0) || !self.user.iter().all(is_by) {
+        if !self.period.contains(&header.time.0) || !(self.names.is_empty() || self.names.iter().any(is_by)) {
             return Ok(());
         }
         let container = self.container_of(record.body.message.untagged())?;

@@ -1,0 +1,58 @@
+//! The notes of `health` on the agreements that containers from before the upgrade need to go on moving between operators.
+
+use std::collections::BTreeMap;
+
+use godwit_api::view::Problem;
+use godwit_protocol::hosting::Budget;
+use godwit_protocol::{Bytes, MilliCpu, OperatorId};
+
+use super::alone::tell;
+use crate::constraints::side;
+use crate::context::SiteContext;
+use crate::snapshot::Snapshot;
+
+impl Snapshot {
+    /// A note for each operator whose containers are here without a budget, and for each that has ours and may not return their memory.
+    pub(super) fn judge_agreements(&self, context: &SiteContext) -> Vec<Problem> {
+        let (state, Some(own)) = (&self.state, context.own_operator()) else { return Vec::new() };
+        let hosting = context.hosting(state);
+        let mut guests = BTreeMap::<OperatorId, (Vec<String>, Budget)>::new();
+        let mut hosts = BTreeMap::<OperatorId, Vec<String>>::new();
+        for (id, known) in state.containers().filter(|(id, _)| context.inherited.has(id)) {
+            let Some(of) = state.home(id).and_then(|home| Some(home.mandate?.author)) else { continue };
+            let standby = state.standby(id).map(|standby| standby.site);
+            for site in [known.owner].into_iter().chain(standby) {
+                if site == self.me && hosting.budget(Some(of)).is_err() {
+                    let ((names, sum), limits) = (guests.entry(of).or_default(), &known.register.profile);
+                    let cpu = if limits.cpu == MilliCpu(0) { hosting.ceiling.0 } else { limits.cpu };
+                    let memory = if limits.memory == Bytes(0) { hosting.ceiling.1 } else { limits.memory };
+                    names.push(self.history.container(id));
+                    *sum = sum.plus(Budget { containers: 1, cpu, memory, gpus: limits.gpu });
+                }
+                let host = state.operator_of(&site).filter(|host| of == own && *host != own);
+                if let Some(host) = host.filter(|host| !side(state, own, *host).may_run_ours) {
+                    hosts.entry(host).or_default().push(self.history.container(id));
+                }
+            }
+        }
+        let allow = guests.into_iter().map(|(guest, (names, sum))| {
+            let (cpus, mib) = (sum.cpu.0.div_ceil(1000), sum.memory.0.div_ceil(1 << 20));
+            let gpus = if sum.gpus > 0 { format!(" --gpus {}", sum.gpus) } else { String::new() };
+            tell(
+                format!("without an agreement this site takes no containers of the operator of {}", names.join(", ")),
+                format!(
+                    "to go on hosting them: godwit hosting allow {guest} --containers {} --cpus {cpus} --memory {mib}m{gpus} \
+                     --with-memory",
+                    sum.containers
+                ),
+            )
+        });
+        let using = hosts.into_iter().map(|(host, names)| {
+            tell(
+                format!("without an agreement the memory of {} cannot return from another operator", names.join(", ")),
+                format!("to go on using that host: godwit hosting use {host} --with-memory"),
+            )
+        });
+        allow.chain(using).collect()
+    }
+}
