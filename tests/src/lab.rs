@@ -302,6 +302,14 @@ impl Site {
         run(self.command("sh").args(["-euc", script])).with_context(|| format!("in site {}", self.name))
     }
 
+    /// Syncs its disk. Docker syncs no image, so a [power cut](Lab::power_off) would damage one that has just been loaded.
+    ///
+    /// # Errors
+    /// When the site is off.
+    pub fn sync(&self) -> Result<()> {
+        self.shell("sync --file-system /var/lib/docker").map(drop)
+    }
+
     /// Has strace hold the only workload. A process has one tracer: while that is strace, it cannot be CRIU.
     ///
     /// # Errors

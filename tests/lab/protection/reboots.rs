@@ -35,7 +35,7 @@ fn keeps_newer_files_aside(Scene { mesh, owner, .. }: &Scene) -> Result<()> {
 fn a_rebooted_owner_restarts_from_a_writable_layer_that_is_newer_than_the_checkpoint() -> Result<()> {
     let mesh = Mesh::in_lab(4, &OWN_DISKS, &Settings::usual())?;
     let scene = Scene::new(&mesh, &small(), RARELY)?;
-    scene.owner.site().shell("sync --file-system /var/lib/docker")?;
+    scene.owner.site().sync()?;
     scene.write()?;
     reboot(&scene, scene.fourth(), "true")?;
     scene.answers()?;
@@ -186,13 +186,13 @@ fn a_rebooted_owner_whose_engine_does_not_start_is_taken_over() -> Result<()> {
 }
 
 #[test]
-fn a_rebooted_owner_passes_on_the_containers_that_a_prune_has_removed() -> Result<()> {
+fn a_rebooted_owner_passes_on_the_containers_that_its_engine_has_lost() -> Result<()> {
     let mesh = docker_mesh()?;
     let resumed = Scene::new(&mesh, &small(), RARELY)?;
     let restarted = Scene::new(&mesh, &Load::new("restarted", 4), RARELY)?;
     restarted.owner.say(&["update", restarted.name, "--on-site-loss", "restart"])?;
     let bystander = mesh.bystander(&[resumed.owner, resumed.standby, restarted.standby]);
-    reboot(&resumed, bystander, "docker container prune --force")?;
+    reboot(&resumed, bystander, "docker container prune --force; rm -rf /var/lib/docker/godwit")?;
     mesh.taken_over(resumed.standby, resumed.name)?;
     mesh.taken_over(restarted.standby, restarted.name)?;
 

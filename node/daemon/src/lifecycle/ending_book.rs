@@ -131,6 +131,8 @@ impl EndingBook {
             let write = |()| godwit_file::write(&path, serde_json::to_vec(&stored)?, WriteOptions::DURABLE);
             if let Err(error) = std::fs::create_dir_all(&self.files.0).and_then(write) {
                 tracing::warn!(%container, %error, "cannot store why a container has ended");
+                // The earlier content could keep a container down that runs.
+                self.files.clear(&container);
             }
         }
     }
