@@ -1,5 +1,7 @@
 //! Sites list, remove and collect images, and bound their containers' logs.
 
+pub mod prunes;
+
 use anyhow::{Context, Result, ensure};
 use godwit_tests::artifacts::run;
 use godwit_tests::genesis::Settings;

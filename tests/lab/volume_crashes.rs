@@ -13,7 +13,7 @@ const FILES: usize = 10_000;
 
 /// The conditions for a kill. `OWN` and `KEPT` are the volume's two places, and `FIRST` is the file that a walk meets first.
 const COPYING_OUT: &str = "has /var/lib/godwit/engine/volumes/*/{*~,.*~}";
-const COPYING_IN: &str = "has /var/lib/docker/volumes/*/{*~,.*~}/1*";
+const COPYING_IN: &str = "has /var/lib/docker/godwit/*/volumes/*/{*~,.*~}/1*";
 const DELETING_OWN: &str = "! has $OWN/$FIRST";
 const DELETING_KEPT: &str = "! has $KEPT/$FIRST";
 
@@ -51,7 +51,7 @@ impl Scene {
     /// Starts a command, and runs `action` as soon as the condition holds.
     fn during(&self, command: &str, condition: &str, action: &str) -> Result<()> {
         let script = format!(
-            "OWN='/var/lib/docker/volumes/*/_data' KEPT='/var/lib/godwit/engine/volumes/*/data' DAEMON=$(cat /run/godwit.pid)
+            "OWN='/var/lib/docker/godwit/*/volumes/*/_data' KEPT='/var/lib/godwit/engine/volumes/*/data' DAEMON=$(cat /run/godwit.pid)
             FIRST=$(find $OWN $KEPT -type f -printf %f -quit 2>/dev/null)
             has() {{ for path; do [ -e $path ] && return; done; }}
             {command} >/tmp/said 2>&1 &

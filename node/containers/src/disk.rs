@@ -54,6 +54,11 @@ pub(super) fn read_at_most(path: &Path, most: u64) -> io::Result<Vec<u8>> {
     if bytes.len() as u64 > most { Err(io::ErrorKind::FileTooLarge.into()) } else { Ok(bytes) }
 }
 
+/// Ignores the error of a file that does not exist.
+pub(super) fn unless_absent(result: io::Result<()>) -> io::Result<()> {
+    result.or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
+}
+
 pub(super) fn list_dir(dir: &Path) -> Result<Vec<PathBuf>, ErrorKind> {
     let entries = fs::read_dir(dir).map_err(ErrorKind::io("list", dir))?;
     Ok(entries.flatten().map(|entry| entry.path()).collect())

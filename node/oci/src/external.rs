@@ -220,12 +220,11 @@ impl ContainerView {
     #[must_use]
     pub fn prepared(&self, spec: &Spec, below: &Path) -> Vec<Pair> {
         let give = |mount_point: &Path, path: PathBuf| (key(mount_point), path.display().to_string());
-        let real = |path: &Path| fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
         let files = sources(spec, |mount| !follows(mount));
         let mut prepared: Vec<Pair> = files.map(|(to, from)| give(to, real(from))).collect();
         if let Some(all) = volumes(spec) {
             let inside = |from: &Path| folder(below, &all).join(from.strip_prefix(&all).unwrap_or(from));
-            prepared.extend(sources(spec, follows).map(|(to, from)| give(to, inside(from))));
+            prepared.extend(sources(spec, follows).map(|(to, from)| give(to, inside(&real(from)))));
         }
         prepared.extend(self.cgroup_mounts(spec).map(|(mount_point, path)| give(&mount_point, path)));
         let tmpfs = self.tmpfs(spec);
@@ -286,9 +285,15 @@ pub fn folder(below: &Path, mount_point: &Path) -> PathBuf {
 /// later mounts inside it propagate into the container.
 #[must_use]
 pub fn volumes(spec: &Spec) -> Option<PathBuf> {
-    let dirs =
-        sources(spec, follows).map(|(_, from)| from.parent().filter(|_| from.is_file()).unwrap_or(from).to_owned());
+    let dirs = sources(spec, follows)
+        .map(|(_, from)| real(from))
+        .map(|from| from.parent().filter(|_| from.is_file()).unwrap_or(&from).to_owned());
     dirs.reduce(|all, one| all.components().zip(one.components()).take_while(|(a, b)| a == b).map(|(a, _)| a).collect())
+}
+
+/// A path without links, if it exists. Docker's path for a volume is a link.
+fn real(path: &Path) -> PathBuf {
+    fs::canonicalize(path).unwrap_or_else(|_| path.to_owned())
 }
 
 /// Whether a bind mount is not private.

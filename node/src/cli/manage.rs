@@ -71,7 +71,7 @@ pub async fn run(api: &ApiClient, command: ManageCommand, out: Out) -> Result<()
         ManageCommand::Start(args) => start_stop::run(api, Verb::Start, &args, out).await,
         ManageCommand::Stop(args) => start_stop::run(api, Verb::Stop, &args, out).await,
         ManageCommand::Update(args) => update::update(api, *args, out).await,
-        ManageCommand::Sleep(args) => sleep::sleep(api, &args.containers, out).await,
+        ManageCommand::Sleep(args) => sleep::act(api, &args.containers, ("sleep", "asleep"), out).await,
         ManageCommand::Wake(args) => sleep::act(api, &args.containers, ("wake", "awake"), out).await,
         ManageCommand::Restart(args) => start_stop::run(api, Verb::Restart, &args, out).await,
         ManageCommand::Rollback(args) => update::rollback(api, &args, out).await,

@@ -33,7 +33,7 @@ services:
 ";
 
 /// Leaves nothing of the mesh on a machine.
-const WIPE: &str = "docker ps -aq | xargs -r docker rm -f; docker volume prune -af
+const WIPE: &str = "docker ps -aq | xargs -r docker rm -f; rm -rf /var/lib/docker/godwit; docker volume prune -af
     find /etc/godwit /var/lib/godwit -xdev -mindepth 1 -delete";
 
 /// A fault at the site of this number.
@@ -189,7 +189,7 @@ impl Sites {
     /// The same error, with the volumes in the mesh and on each disk.
     fn explained(&self, why: Error) -> Error {
         let script = "exec 2>&1; set +e; godwit ps; godwit volume list; godwit health
-            find /var/lib/godwit /var/lib/docker/volumes -name writes | xargs -r grep -Hc ''; true";
+            find /var/lib/godwit /var/lib/docker/godwit -name writes | xargs -r grep -Hc ''; true";
         for node in &self.mesh.nodes {
             eprintln!("at {}:\n{}", node.name, node.site().shell(script).unwrap_or_default());
         }

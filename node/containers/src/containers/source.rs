@@ -125,7 +125,6 @@ impl<E: Engine> Containers<E> {
         self.stop_precopy(container).await?;
         let work_dir = self.work_dir(container);
         let Some(found) = self.find(container).await? else {
-            // Somebody has removed it, to whom it had stopped: `docker system prune` does.
             self.set_frozen(container, false)?;
             work_dir.clear();
             return Err(ErrorKind::Absent);

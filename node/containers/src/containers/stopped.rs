@@ -35,6 +35,13 @@ impl<E: Engine> Containers<E> {
         let flag = self.stopped_flag(container);
         let written = flag.parent().map_or(Ok(()), fs::create_dir_all);
         let written = written.and_then(|()| godwit_file::write(&flag, code.to_string(), WriteOptions::DURABLE));
-        written.map_err(ErrorKind::io("write", &flag))
+        written.map_err(ErrorKind::io("write", &flag)).inspect(|()| self.keep_image(container))
+    }
+
+    /// Has the engine save the image of a container that has come to rest, unless an update is about to start it again.
+    pub(super) fn keep_image(&self, container: ContainerId) {
+        if !self.update_journal(container).exists() {
+            self.engine.keep_image(container);
+        }
     }
 }

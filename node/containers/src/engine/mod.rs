@@ -38,6 +38,9 @@ pub type Starting = JoinHandle<Result<(), ErrorKind>>;
 /// Ends the engine's name of a container that an update has set aside.
 const ASIDE: &str = ".previous";
 
+/// The directory of the open updates' journals, in the state directory.
+pub(crate) const UPDATES: &str = "updates";
+
 /// An engine. It is cheap to clone.
 pub trait Engine: Clone + Send + Sync + 'static {
     /// The mesh's containers, or this one of them, with the engine's own ids.
@@ -63,6 +66,9 @@ pub trait Engine: Clone + Send + Sync + 'static {
 
     /// Removes a container with its files, running or not.
     fn remove(&self, id: &str) -> impl Future<Output = Result<(), ErrorKind>> + Send;
+
+    /// Begins to save the image of a container that will not run for a while, if the engine's own cleanup could delete it.
+    fn keep_image(&self, _container: ContainerId) {}
 
     /// Clears away what the engine itself has forgotten of a container that was removed.
     fn clear(&self, found: &Container) -> impl Future<Output = Result<(), ErrorKind>> + Send;

@@ -17,9 +17,26 @@ use std::path::{Path, PathBuf};
 use serde::Deserialize;
 
 use super::LogLine;
+use crate::disk::unless_absent;
 
 /// The most bytes of a log that go with a container: as much as Docker keeps.
 const CARRIED_MAX: u64 = 2 * rotation::FILE_MAX;
+
+/// The suffixes of a log's files, with both engines.
+const LOG_PARTS: [&str; 3] = ["", ".1", ".held"];
+
+/// Gives a log's files further names, by hard links, if the log exists.
+pub(super) fn link_log(from: &Path, to: &Path) -> Result<(), crate::ErrorKind> {
+    if !from.exists() {
+        return Ok(());
+    }
+    LOG_PARTS.iter().try_for_each(|suffix| {
+        let [from, to] = [from, to].map(|log| PathBuf::from(format!("{}{suffix}", log.display())));
+        unless_absent(fs::remove_file(&to))
+            .and_then(|()| unless_absent(fs::hard_link(&from, &to)))
+            .map_err(crate::ErrorKind::io("link", &to))
+    })
+}
 
 /// A line of a log.
 #[derive(Clone, Debug, PartialEq, Eq)]

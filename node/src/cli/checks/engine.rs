@@ -23,7 +23,7 @@ pub async fn engine_checks(config: &Config) -> Vec<CheckResult> {
         found: check.found,
         remedy: Some(check.remedy).filter(|remedy| !remedy.is_empty()),
     };
-    found.into_iter().map(convert).chain(super::prune::check(config)).collect()
+    found.into_iter().map(convert).collect()
 }
 
 /// Registers the OCI runtime with Docker or containerd, or installs runc's drop-in. Returns a message for the operator.

@@ -5,6 +5,5 @@ pub mod check;
 pub mod engine;
 mod firewall;
 mod kubernetes;
-mod prune;
 mod restic;
 pub mod site;

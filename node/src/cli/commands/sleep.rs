@@ -1,8 +1,6 @@
 //! `godwit sleep` and `godwit wake`.
 
 use clap::Args;
-use godwit_api::view::ContainerView;
-use godwit_containers::containers::PRUNE_WARNING;
 use godwit_project::client::ApiClient;
 use godwit_project::terminal::error::CliError;
 use godwit_project::terminal::output::Out;
@@ -30,18 +28,6 @@ pub struct WakeArgs {
     /// Container names, ids or unique id prefixes
     #[arg(required = true, value_name = "CONTAINER")]
     pub containers: Vec<String>,
-}
-
-/// `godwit sleep`. The mesh's first sleeper comes with a warning.
-pub async fn sleep(api: &ApiClient, containers: &[String], out: Out) -> Result<(), CliError> {
-    let before: Vec<ContainerView> = api.get(&["v1", "containers"], &[]).await.unwrap_or_default();
-    act(api, containers, ("sleep", "asleep"), out).await?;
-    if !before.iter().any(|container| container.asleep) {
-        out.remark(&format!(
-            "note: {PRUNE_WARNING}. At a site with Docker, `godwit doctor` shows the filter that prevents it"
-        ));
-    }
-    Ok(())
 }
 
 /// Posts an action for each container, and prints the state that it has led to.

@@ -103,11 +103,6 @@ impl Sleepers {
         this
     }
 
-    /// Whether a site with this state directory has ever prepared for a sleep.
-    pub fn were_kept_in(state: &Path) -> bool {
-        state.join(SLEEP).exists()
-    }
-
     pub fn of(&self, member: &ContainerId) -> Option<Arc<Sleep>> {
         self.by_member.lock().get(member).cloned()
     }

@@ -1,7 +1,6 @@
 //! Makes sleepers: of containers that run here, and of those that arrive asleep.
 
 use std::path::PathBuf;
-use std::sync::Once;
 use std::time::Duration;
 
 use godwit_checkpoint::pages;
@@ -12,9 +11,8 @@ use godwit_protocol::{Bytes, ContainerId};
 
 use super::book::{Sleep, SleepingMember};
 use super::checkpoint::{Processes, empty, fingerprint};
-use super::{PRUNE_WARNING, reach};
+use super::reach;
 use crate::blocking::{QUICK, on_thread};
-use crate::config::EngineKind;
 use crate::containers::Containers;
 use crate::containers::group::all;
 use crate::containers::needs::NeedsBook;
@@ -183,10 +181,6 @@ impl<E: Engine> Containers<E> {
 
     /// Brings members with a valid checkpoint to rest: without processes, with their packets held and their ports kept. Idempotent.
     pub(super) async fn settle_asleep(&self, sleep: &Sleep) -> Result<(), ErrorKind> {
-        if matches!(self.kind, EngineKind::Docker(_)) {
-            static FIRST: Once = Once::new();
-            FIRST.call_once(|| tracing::warn!("{PRUNE_WARNING}: `godwit doctor` shows the filter that prevents it"));
-        }
         self.route_members(sleep).await?;
         let deploys =
             all(sleep.members.iter().map(async |one| Ok(self.expect(one.container).await?.spec()?.deploy))).await?;
@@ -195,7 +189,10 @@ impl<E: Engine> Containers<E> {
         }
         self.end_processes(sleep).await?;
         reach(&self.config.run, "killed");
-        deploys.iter().for_each(|deploy| self.reserve_while_asleep(deploy));
+        for deploy in &deploys {
+            self.reserve_while_asleep(deploy);
+            self.keep_image(deploy.container);
+        }
         Ok(())
     }
 

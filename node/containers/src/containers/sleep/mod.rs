@@ -29,10 +29,6 @@ use crate::blocking::{QUICK, TRANSFER, within};
 use crate::engine::Engine;
 use crate::{Answer, ErrorKind, State};
 
-/// The danger to a sleeper at a site with Docker.
-pub const PRUNE_WARNING: &str =
-    "Docker may list a sleeper as exited, so its `system prune` and `container prune` delete it";
-
 /// The sleepers that a starting site takes over side by side. It waits for the engine to cancel the start of each ready one.
 const CONTINUED_AT_ONCE: usize = 8;
 

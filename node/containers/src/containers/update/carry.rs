@@ -6,13 +6,9 @@ use std::path::{Path, PathBuf};
 use godwit_protocol::Hash;
 use godwit_protocol::volume::renamed_volume;
 
-use super::journal::unless_absent;
 use crate::engine::Container;
 use crate::tree_move::rename_synced;
 use crate::{Deploy, ErrorKind};
-
-/// The suffixes of a log's files, with both engines.
-const LOG_PARTS: [&str; 3] = ["", ".1", ".held"];
 
 /// The identity of a volume across revisions: its name, or else its mount point.
 fn identity<'a>(deploy: &'a Deploy, at: &'a str) -> &'a str {
@@ -58,19 +54,6 @@ pub(super) fn return_volumes(moves: &[(PathBuf, PathBuf)]) -> Result<(), ErrorKi
         made.and_then(|()| rename_synced(new, old)).map_err(ErrorKind::io("move", new))?;
     }
     Ok(())
-}
-
-/// Gives one container the log of another, if both still have their directories. Neither runs.
-pub(super) fn link_log(from: &Path, to: &Path) -> Result<(), ErrorKind> {
-    if !from.exists() {
-        return Ok(());
-    }
-    LOG_PARTS.iter().try_for_each(|suffix| {
-        let [from, to] = [from, to].map(|log| PathBuf::from(format!("{}{suffix}", log.display())));
-        unless_absent(fs::remove_file(&to))
-            .and_then(|()| unless_absent(fs::hard_link(&from, &to)))
-            .map_err(ErrorKind::io("link", &to))
-    })
 }
 
 #[cfg(test)]

@@ -3,7 +3,6 @@
 //! Invariant: it exists from before the engine is touched until one revision is left.
 
 use std::fs::{self, DirBuilder, File};
-use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
@@ -11,11 +10,10 @@ use godwit_protocol::{ContainerId, Hash};
 use serde::{Deserialize, Serialize};
 
 use crate::config::WithheldPorts;
-use crate::disk::{list_dir, read_json, write_json_synced};
-use crate::engine::Container;
+use crate::disk::{list_dir, read_json, unless_absent, write_json_synced};
+use crate::engine::{Container, UPDATES};
 use crate::{ErrorKind, Spec};
 
-const DIRECTORY: &str = "updates";
 const FILE: &str = "journal.json";
 
 /// The site's intention for a container.
@@ -70,12 +68,12 @@ pub struct UpdateJournal(PathBuf);
 
 impl UpdateJournal {
     pub fn of(state: &Path, container: ContainerId) -> Self {
-        Self(state.join(DIRECTORY).join(container.to_string()))
+        Self(state.join(UPDATES).join(container.to_string()))
     }
 
     /// The containers that have one.
     pub fn all(state: &Path) -> Vec<ContainerId> {
-        let paths = list_dir(&state.join(DIRECTORY)).unwrap_or_default();
+        let paths = list_dir(&state.join(UPDATES)).unwrap_or_default();
         paths.iter().filter_map(|path| path.file_name()?.to_str()?.parse().ok()).collect()
     }
 
@@ -112,9 +110,4 @@ impl UpdateJournal {
             .and_then(|()| unless_absent(godwit_disk::remove_tree(&self.0)))
             .map_err(ErrorKind::io("remove", &self.0))
     }
-}
-
-/// Ignores the error of a file that does not exist.
-pub(super) fn unless_absent(result: io::Result<()>) -> io::Result<()> {
-    result.or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
 }

@@ -16,7 +16,7 @@ mod journal;
 use std::fs;
 use std::path::PathBuf;
 
-use carry::{common_volumes, is_repair, link_log, return_volumes, with_own_volumes};
+use carry::{common_volumes, is_repair, return_volumes, with_own_volumes};
 use godwit_protocol::{ContainerId, ImageId};
 use journal::UpdateEntry;
 pub use journal::{UpdateIntent, UpdateJournal, UpdatePhase};
@@ -29,6 +29,7 @@ use super::{Containers, config_files};
 use crate::blocking::{QUICK, TRANSFER, on_thread, within};
 use crate::disk::{read_json, sync, write_json_synced};
 use crate::engine::{Container, Engine};
+use crate::logs::link_log;
 use crate::tree_move::{copy, delete_tree, rename_synced};
 use crate::{Answer, ErrorKind, Spec, State};
 

@@ -14,6 +14,8 @@ use bollard::query_parameters::{CreateContainerOptionsBuilder, InspectNetworkOpt
 use godwit_protocol::Address;
 use godwit_protocol::device::GPU;
 
+use super::group::SHARING;
+use super::records::turn;
 use super::{DockerRuntime, LABEL_CONTAINER, LABEL_MESH, LABEL_SPEC, stored_spec};
 use crate::blocking::on_thread;
 use crate::engine::{Container, Engine, without_mptcp};
@@ -77,6 +79,7 @@ impl DockerRuntime {
                 }
             }
             Err(bollard::errors::Error::DockerResponseServerError { status_code: 404, .. }) => {
+                self.drop_stranded().await?;
                 let has_six = ipv6::is_enabled();
                 match self.docker.create_network(self.network(range, has_six)).await {
                     // Not every engine can have IPv6 there.
@@ -146,6 +149,30 @@ impl DockerRuntime {
             let reason = format!("not a container address in {}", self.config.range);
             return Err(ErrorKind::Route { address: deploy.address, reason });
         }
+        self.check_conflicts(deploy).await?;
+        let body = self.request(spec).await?;
+        let _sharing = if self.group_volumes(deploy).is_empty() { None } else { Some(SHARING.lock().await) };
+        let id = self.submit(spec, body).await?;
+        let (root, created, stored) = (self.root.clone(), id.clone(), spec.clone());
+        let seen = match on_thread(move || stored_spec::write(&root, &created, &stored)).await {
+            Ok(()) => self.ask(&id).await?,
+            Err(cause) => return self.remove(&id).await.and(Err(cause)),
+        };
+        if let Err(cause) = self.take_in(turn(deploy.container).await, deploy.container, &seen).await {
+            tracing::warn!(container = %deploy.container, %cause, "cannot keep a container out of reach of Docker's prunes");
+        }
+        Ok(id)
+    }
+
+    /// Has Docker create a container; its id.
+    pub(super) async fn submit(&self, spec: &Spec, body: ContainerCreateBody) -> Result<String, ErrorKind> {
+        let options = CreateContainerOptionsBuilder::new().name(&super::update::name_of(&spec.deploy)).build();
+        Ok(self.docker.create_container(Some(options), body).await?.id)
+    }
+
+    /// The request that creates a container.
+    pub(super) async fn request(&self, spec: &Spec) -> Result<ContainerCreateBody, ErrorKind> {
+        let deploy = &spec.deploy;
         let network = match self.find_network().await {
             // Somebody has removed it while no container was on it, as `docker network prune` does.
             Err(bollard::errors::Error::DockerResponseServerError { status_code: 404, .. }) => {
@@ -154,9 +181,6 @@ impl DockerRuntime {
             }
             found => found?,
         };
-        self.check_conflicts(deploy).await?;
-        let name = super::update::name_of(deploy);
-        let options = CreateContainerOptionsBuilder::new().name(&name).build();
         let has_six = network.enable_ipv6 == Some(true);
         let image = self.expect_image(spec.image.id).await?;
         let mut body = self.body(spec, image.id, self.knows_runtime().await?, has_six)?;
@@ -174,13 +198,7 @@ impl DockerRuntime {
         if limits.has_released_form {
             body.labels.get_or_insert_default().insert(LABEL_SPEC.to_owned(), spec.to_json()?);
         }
-        let id = self.docker.create_container(Some(options), body).await?.id;
-        let (root, created, spec) = (self.root.clone(), id.clone(), spec.clone());
-        if let Err(cause) = on_thread(move || stored_spec::write(&root, &created, &spec)).await {
-            self.remove(&id).await?;
-            return Err(cause);
-        }
-        Ok(id)
+        Ok(body)
     }
 
     fn body(

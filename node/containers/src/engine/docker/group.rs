@@ -4,21 +4,32 @@ use std::fs::{self, DirBuilder};
 use std::os::unix::fs::{DirBuilderExt, symlink};
 
 use bollard::models::ContainerCreateBody;
-use bollard::query_parameters::RemoveVolumeOptions;
 use godwit_file::WriteOptions;
+use tokio::sync::Mutex;
 
 use super::DockerRuntime;
 use crate::network::etc;
 use crate::{Deploy, ErrorKind};
 
+/// Begins Docker's name for a group's volume.
+const SHARED: &str = "godwit-";
+
+/// Held while a member is created or a group's volumes are deleted, so that no new member gets a volume that is about to go.
+pub(super) static SHARING: Mutex<()> = Mutex::const_new(());
+
+/// Whether Docker's name is that of a group's volume.
+pub(super) fn is_shared(volume: &str) -> bool {
+    volume.starts_with(SHARED)
+}
+
 impl DockerRuntime {
     /// Docker's name and the mount point of each named volume of a member.
-    fn group_volumes(&self, deploy: &Deploy) -> Vec<(String, String)> {
+    pub(super) fn group_volumes(&self, deploy: &Deploy) -> Vec<(String, String)> {
         let Some(group) = deploy.group_key() else { return Vec::new() };
         let (mesh, named) = (self.config.mesh.short(), deploy.options.named_volumes.iter());
         // Docker refuses the `+` of a path volume's name.
         let hashed = |name: &str| blake3::hash(name.as_bytes()).to_hex();
-        named.map(|(name, at)| (format!("godwit-{mesh}-{group}-{:.32}", hashed(name)), at.clone())).collect()
+        named.map(|(name, at)| (format!("{SHARED}{mesh}-{group}-{:.32}", hashed(name)), at.clone())).collect()
     }
 
     pub(super) fn join_group(&self, body: &mut ContainerCreateBody, deploy: &Deploy) -> Result<(), ErrorKind> {
@@ -59,12 +70,12 @@ impl DockerRuntime {
         Ok(binds)
     }
 
-    /// Removes the volumes of a removed member. Docker refuses that for one that another member has.
+    /// Removes those volumes of a removed member that no other member has.
     pub(super) async fn remove_group_volumes(&self, deploy: &Deploy) {
         for (name, _) in self.group_volumes(deploy) {
-            match self.docker.remove_volume(&name, None::<RemoveVolumeOptions>).await {
-                Ok(()) | Err(bollard::errors::Error::DockerResponseServerError { status_code: 404 | 409, .. }) => {}
-                Err(error) => tracing::warn!(name, %error, "cannot remove a group's volume"),
+            let _turn = SHARING.lock().await;
+            if let Err(cause) = self.delete_volume(&name).await {
+                tracing::warn!(name, %cause, "cannot remove a group's volume");
             }
         }
     }

@@ -5,21 +5,50 @@ use std::path::{Path, PathBuf};
 use bollard::models::ContainerInspectResponse;
 use bollard::query_parameters::InspectContainerOptions;
 use godwit_oci::anchor;
+use godwit_protocol::ContainerId;
 
-use super::{DockerRuntime, LABEL_SPEC, Store, stored_spec};
-use crate::engine::Container;
+use super::{DockerRuntime, LABEL_CONTAINER, LABEL_KEY, LABEL_SPEC, Store, stored_spec};
+use crate::engine::{ASIDE, Container};
 use crate::{ErrorKind, State};
 
+/// A container as Docker has it, with Docker's paths.
+pub(super) struct Inspected {
+    pub found: Container,
+    pub container: Option<ContainerId>,
+    /// Its key in the shelter.
+    pub key: String,
+    pub is_aside: bool,
+    /// Docker's id for its image.
+    pub image: String,
+}
+
 impl DockerRuntime {
+    /// A container with the paths of its sheltered files, also if Docker has removed it.
     pub(super) async fn inspect_id(&self, id: &str) -> Result<Container, ErrorKind> {
+        let present = self.shelter.find(id).map(|record| record.id);
+        match self.ask(present.as_deref().unwrap_or(id)).await {
+            Ok(seen) => Ok(self.reconcile(seen).await),
+            Err(ErrorKind::Absent) => {
+                let record = self.shelter.find(id).filter(|record| !record.is_removed);
+                record.map(|record| self.recorded(record)).ok_or(ErrorKind::Absent)
+            }
+            Err(cause) => Err(cause),
+        }
+    }
+
+    pub(super) async fn ask(&self, id: &str) -> Result<Inspected, ErrorKind> {
         let inspected = self.docker.inspect_container(id, None::<InspectContainerOptions>).await?;
         let has_hosts_pids = inspected.host_config.as_ref().and_then(|host| host.pid_mode.as_deref()) == Some("host");
+        let label = |name: &str| inspected.config.as_ref()?.labels.as_ref()?.get(name).cloned();
+        let (in_mesh, key) = (label(LABEL_CONTAINER).and_then(|id| id.parse().ok()), label(LABEL_KEY));
+        let is_aside = inspected.name.as_ref().is_some_and(|name| name.ends_with(ASIDE));
+        let image = inspected.image.clone().unwrap_or_default();
         let mut found = container(&self.root, self.store, id, inspected);
         // Of one that came from another site, the engine knows a process that stands for it.
         if !has_hosts_pids {
             found.pid = found.pid.and_then(anchor::first_of);
         }
-        Ok(found)
+        Ok(Inspected { key: key.unwrap_or_else(|| found.id.clone()), found, container: in_mesh, is_aside, image })
     }
 }
 

@@ -19,8 +19,15 @@ const TRIES: u32 = 50;
 const LOOK: Duration = Duration::from_millis(2);
 
 impl DockerRuntime {
+    pub(super) async fn locate_layer(&self, found: &Container) -> Result<PathBuf, ErrorKind> {
+        match found.upper() {
+            Some(upper) => Ok(upper),
+            None => self.find_unmounted_layer(found).await,
+        }
+    }
+
     /// Returns once the overlay is unmounted again, so that the caller may write to the layer.
-    pub(super) async fn find_unmounted_layer(&self, found: &Container) -> Result<PathBuf, ErrorKind> {
+    async fn find_unmounted_layer(&self, found: &Container) -> Result<PathBuf, ErrorKind> {
         found.merged()?;
         for _ in 0..TRIES {
             let Some(upper) = self.layer_during_export(found).await? else { continue };

@@ -1,7 +1,8 @@
 //! The Docker engine, driven through its HTTP API.
 //!
 //! Containers are identified by labels: [`LABEL_MESH`], [`LABEL_CONTAINER`], and [`LABEL_SPEC`], which holds the
-//! specification without its secrets. Docker's data directory is thus the only record of what runs here.
+//! specification without its secrets. Each container's files and a record of it lie in a shelter beside Docker's own directories,
+//! so that it outlasts Docker's prunes.
 //!
 //! Docker has no API for a container's writable layer and log files, so godwit reads and writes them in Docker's data directory. It
 //! must see that directory under the same path, as root. Processes are dumped without Docker, and restored by our OCI runtime,
@@ -15,6 +16,7 @@ mod group;
 mod health;
 mod host;
 mod image;
+mod image_copies;
 mod inspect;
 mod layer;
 mod listing;
@@ -23,6 +25,9 @@ mod login;
 mod logs;
 mod names;
 mod options;
+mod pruned;
+mod records;
+mod shelter;
 mod store;
 mod stored_spec;
 #[cfg(test)]
@@ -38,9 +43,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Instant;
 
-use bollard::query_parameters::{
-    ListContainersOptionsBuilder, RemoveContainerOptions, StartContainerOptions, StopContainerOptionsBuilder,
-};
+use bollard::query_parameters::{StartContainerOptions, StopContainerOptionsBuilder};
 use bollard::{API_DEFAULT_VERSION, Docker};
 pub use composed::{ComposedContainer, ComposedMount, ComposedProject, NamedVolume, image_dates};
 pub use create::RUNTIME;
@@ -52,6 +55,7 @@ use godwit_protocol::{Bytes, ContainerId, ImageId};
 use listing::Listing;
 pub use login::has_login;
 use parking_lot::Mutex;
+use shelter::Shelter;
 pub use store::Store;
 
 use super::{Container, Engine, Starting, UsageCounters};
@@ -69,6 +73,8 @@ pub const LABEL_MESH: &str = "io.godwit.mesh";
 pub const LABEL_CONTAINER: &str = "io.godwit.container";
 /// The container's specification, as JSON, or a redacted copy if it may have secrets.
 pub const LABEL_SPEC: &str = "io.godwit.spec";
+/// Of a container that was created again after Docker had removed it: its first id, by which its files are found.
+const LABEL_KEY: &str = "io.godwit.key";
 
 /// The backend.
 #[derive(Clone)]
@@ -85,6 +91,9 @@ pub struct DockerRuntime {
     listing: Arc<Listing>,
     /// When the engine last listed our OCI runtime.
     runtime_seen: Arc<Mutex<Option<Instant>>>,
+    shelter: Arc<Shelter>,
+    repairs: Arc<pruned::Repairs>,
+    copies: Arc<image_copies::ImageCopies>,
 }
 
 impl DockerRuntime {
@@ -103,16 +112,21 @@ impl DockerRuntime {
         let info = docker.info().await?;
         let store = Store::of(&info);
         let store_root = store.root(&info);
-        let root = info.docker_root_dir.unwrap_or_else(|| "/var/lib/docker".into()).into();
-        let (listing, (cgroups, runtime_seen)) = (Arc::new(Listing::new(socket.clone())), Default::default());
-        let runtime = Self { docker, config, root, store, store_root, cgroups, listing, runtime_seen };
+        let root: PathBuf = info.docker_root_dir.unwrap_or_else(|| "/var/lib/docker".into()).into();
+        let (listing, shelter) =
+            (Arc::new(Listing::new(socket.clone())), Shelter::open(&root, &store_root, config.mesh).into());
+        let (cgroups, runtime_seen, repairs, copies) = Default::default();
+        let runtime =
+            Self { docker, config, root, store, store_root, cgroups, listing, runtime_seen, shelter, repairs, copies };
         runtime.ensure_network().await?;
         // Not awaited: Docker answers nothing about a container that is arriving.
+        // Its inspections also shelter the containers of earlier releases.
         tokio::spawn(runtime.clone().redirect_all());
         Ok(runtime)
     }
 
     async fn launch(&self, found: &Container) -> Result<(), ErrorKind> {
+        self.check_linked(found)?;
         self.link_handoff(found)?;
         let started = self.docker.start_container(&found.id, None::<StartContainerOptions>).await;
         self.listing.invalidate();
@@ -138,12 +152,7 @@ impl DockerRuntime {
 
 impl Engine for DockerRuntime {
     async fn ids(&self, only: Option<ContainerId>) -> Result<Vec<(ContainerId, String)>, ErrorKind> {
-        let options = ListContainersOptionsBuilder::new().all(true).filters(&self.labels(only)).build();
-        let listed = self.docker.list_containers(Some(options)).await?.into_iter();
-        let id = |summary: bollard::models::ContainerSummary| {
-            Some((summary.labels?.get(LABEL_CONTAINER)?.parse().ok()?, summary.id?))
-        };
-        Ok(listed.filter(|summary| !update::is_aside(summary)).filter_map(id).collect())
+        self.list(only, false).await
     }
 
     async fn inspect(&self, id: &str) -> Result<Container, ErrorKind> {
@@ -172,8 +181,14 @@ impl Engine for DockerRuntime {
     }
 
     async fn remove(&self, id: &str) -> Result<(), ErrorKind> {
-        let options = RemoveContainerOptions { v: true, force: true, link: false };
-        Ok(self.docker.remove_container(id, Some(options)).await?)
+        self.remove_whole(id).await
+    }
+
+    fn keep_image(&self, container: ContainerId) {
+        self.shelter
+            .select(|record| record.container == container)
+            .iter()
+            .for_each(|record| self.copy_image_of(record));
     }
 
     async fn clear(&self, found: &Container) -> Result<(), ErrorKind> {
@@ -272,6 +287,7 @@ impl Engine for DockerRuntime {
 
     async fn can_reenter(&self, found: &Container) -> Result<(), ErrorKind> {
         self.can_enter().await?;
+        self.check_linked(found)?;
         let options = None::<bollard::query_parameters::InspectContainerOptions>;
         let host = self.docker.inspect_container(&found.id, options).await?.host_config;
         if host.and_then(|host| host.runtime).as_deref() == Some(RUNTIME) {
@@ -304,10 +320,7 @@ impl Engine for DockerRuntime {
     }
 
     async fn find_layer(&self, found: &Container) -> Result<PathBuf, ErrorKind> {
-        match found.upper() {
-            Some(upper) => Ok(upper),
-            None => self.find_unmounted_layer(found).await,
-        }
+        self.locate_layer(found).await
     }
 
     async fn adopt(&self, _: &str) {
@@ -347,7 +360,8 @@ impl Engine for DockerRuntime {
     }
 
     async fn usage(&self) -> Result<Vec<UsageCounters>, ErrorKind> {
-        self.usage_of_all().await
+        // The site asks at short intervals, for as long as it runs.
+        self.usage_of_all().await.inspect(|_| self.tend())
     }
 
     async fn memory_of(&self, id: &str) -> Result<Bytes, ErrorKind> {

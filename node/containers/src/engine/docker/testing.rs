@@ -22,7 +22,19 @@ pub fn engine(socket: &Path) -> DockerRuntime {
         tunnel: Tunnel::new().0,
     };
     let docker = Docker::connect_with_unix(&socket.to_string_lossy(), TRANSFER.as_secs(), API_DEFAULT_VERSION).unwrap();
-    let (root, store_root, cgroups, runtime_seen) = Default::default();
+    let (root, store_root, cgroups, runtime_seen, shelter, repairs, copies) = Default::default();
     let listing = Listing::new(socket.to_owned()).into();
-    DockerRuntime { docker, config, root, store: Store::Engine, store_root, cgroups, listing, runtime_seen }
+    DockerRuntime {
+        docker,
+        config,
+        root,
+        store: Store::Engine,
+        store_root,
+        cgroups,
+        listing,
+        runtime_seen,
+        shelter,
+        repairs,
+        copies,
+    }
 }

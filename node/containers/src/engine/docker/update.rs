@@ -1,7 +1,7 @@
 //! Sets a container aside under another name during an update, and changes the limits of one that exists.
 
 use bollard::models::{ContainerSummary, ContainerUpdateBody};
-use bollard::query_parameters::{InspectContainerOptions, ListContainersOptionsBuilder, RenameContainerOptionsBuilder};
+use bollard::query_parameters::{InspectContainerOptions, RenameContainerOptionsBuilder};
 use godwit_protocol::ContainerId;
 
 use super::{DockerRuntime, stored_spec};
@@ -25,13 +25,19 @@ pub(super) fn is_aside(summary: &ContainerSummary) -> bool {
 impl DockerRuntime {
     pub(super) async fn rename_aside(&self, found: &Container, is_aside: bool) -> Result<(), ErrorKind> {
         let name = name_of(&found.spec()?.deploy) + if is_aside { ASIDE } else { "" };
-        Ok(self.docker.rename_container(&found.id, RenameContainerOptionsBuilder::new().name(&name).build()).await?)
+        let (options, record) =
+            (RenameContainerOptionsBuilder::new().name(&name).build(), self.shelter.find(&found.id));
+        let id = record.as_ref().map_or(&found.id, |record| &record.id);
+        match self.docker.rename_container(id, options).await.map_err(ErrorKind::from) {
+            Err(ErrorKind::Absent) if record.is_some() => {}
+            renamed => renamed?,
+        }
+        self.amend(id, move |record| record.is_aside = is_aside).await
     }
 
     pub(super) async fn inspect_aside(&self, container: ContainerId) -> Result<Option<Container>, ErrorKind> {
-        let options = ListContainersOptionsBuilder::new().all(true).filters(&self.labels(Some(container))).build();
-        match self.docker.list_containers(Some(options)).await?.into_iter().find(is_aside).and_then(|found| found.id) {
-            Some(id) => self.inspect_id(&id).await.map(Some),
+        match self.list(Some(container), true).await?.pop() {
+            Some((_, id)) => self.inspect_id(&id).await.map(Some),
             None => Ok(None),
         }
     }
@@ -47,8 +53,9 @@ impl DockerRuntime {
             let limits = ContainerUpdateBody { nano_cpus, memory, memory_swap: memory, ..Default::default() };
             self.docker.update_container(&found.id, limits).await?;
         }
-        let (root, id, spec) = (self.root.clone(), found.id.clone(), spec.clone());
-        on_thread(move || stored_spec::replace(&root, &id, &spec)).await
+        let (root, id, json, spec) = (self.root.clone(), found.id.clone(), spec.to_json()?, spec.clone());
+        on_thread(move || stored_spec::replace(&root, &id, &spec)).await?;
+        self.amend(&found.id, move |record| record.spec = Some(json)).await
     }
 }
 

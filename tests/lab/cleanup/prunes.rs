@@ -1,0 +1,65 @@
+//! Docker's prunes cost no container its files, its volumes or its memory.
+
+use anyhow::{Result, ensure};
+use godwit_tests::Mesh;
+use godwit_tests::mesh::Load;
+use godwit_tests::wait::LONG;
+
+use crate::alone::{deploy, says};
+use crate::applying::MAKE_IMAGE;
+
+const PRUNE_ALL: &str = "docker container prune -f; docker volume prune -af; docker image prune -af
+    docker system prune -af --volumes";
+
+const FILES: &str = "/data/f /unnamed/f /f";
+
+/// For a single site with Docker. It leaves the site without its images.
+pub fn a_stopped_container_and_a_sleeper_outlast_dockers_prunes(mesh: &Mesh) -> Result<()> {
+    let node = mesh.node(1);
+    let run = |script: &str, expected: &str| says(node, script, expected).map_err(|why| mesh.explained(why));
+    let has_files = |word: &str| {
+        run(
+            &format!("godwit start rest; godwit exec rest -- sh -c 'for f in {FILES}; do read x <$f; echo $x; done'"),
+            &[word; 3].join(" "),
+        )
+    };
+    let write = |word: &str| {
+        run(&format!("godwit exec rest -- sh -c 'for f in {FILES}; do echo {word} >$f; done'; godwit stop rest"), "")
+    };
+    run(
+        &format!(
+            "docker inspect shell >/dev/null || {{ {MAKE_IMAGE}; }}; {}",
+            deploy("rest", "-v rest:/data -v /unnamed")
+        ),
+        "",
+    )?;
+    write("one")?;
+    run("docker container prune -f; docker volume prune -af", "")?;
+    has_files("one")?;
+    write("two")?;
+    run("docker network prune -f", "")?;
+    has_files("two")?;
+
+    // With the daemon down nothing keeps the sleeper ready, or creates a container again between two prunes.
+    let (_, sleeper) = mesh.deploy(node, node, &Load::new("sleeper", 4).with("--volume", "/data"))?;
+    sleeper.acknowledge(4711)?;
+    let before = sleeper.remember()?;
+    write("three")?;
+    node.say(&["sleep", "sleeper"])?;
+    let copies = "echo $(ls /var/lib/docker/godwit/*/images | grep -cvF .) copies";
+    mesh.until("both images are copied", LONG, |_| says(node, copies, "2 copies"))?;
+    node.kill()?;
+    run(
+        &format!("docker ps -q | xargs -r docker kill; {PRUNE_ALL}; echo [$(docker ps -aq; docker images -aq)]"),
+        "[]",
+    )?;
+    node.start()?;
+    mesh.until("a packet wakes the sleeper", LONG, |_| sleeper.count())?;
+    sleeper.check(&before)?;
+    ensure!(sleeper.acknowledged()? == [4711], "the sleeper lacks its files");
+    has_files("three")?;
+
+    run("godwit rm --force rest sleeper; godwit volume rm rest", "")?;
+    let left = "echo [$(find /var/lib/docker/godwit -mindepth 3; docker volume ls -q)]";
+    mesh.until("their files are deleted", LONG, |_| says(node, left, "[]")).map(drop)
+}
