@@ -121,14 +121,14 @@ fn a_tenant_that_fills_its_disk_harms_only_itself() -> Result<()> {
         node.complains("hog was stopped for disk space")?;
         ensure!(node.get("/metrics")?.contains("godwit_disk_stops_total{kind=\"limit\"} 1"));
 
-        acme.say(&["start", "hog"])?;
+        acme.say(&["start", "hog", "--no-wait"])?;
         acme.is_stopped_for("hog", "dd if=/dev/zero of=/big bs=1M count=80", "and may use 64")?;
         is_refused(acme.deploy("second", "tools"), "guest_disk_mb")?;
         other.exec("neighbour", WRITE)?;
         // This needs a block.
         other.say(&["rm", "--force", "neighbour"])?;
 
-        acme.say(&["start", "hog"])?;
+        acme.say(&["start", "hog", "--no-wait"])?;
         ensure!(acme.exec("hog", "rm /big; cat /note /data/note")?.trim() == "in the layer\nin the volume");
         acme.deploy(&format!("second-{}", node.name), "tools")?;
         acme.say(&["rm", "--force", "hog"])?;
@@ -181,7 +181,7 @@ fn deleted_files_inodes_and_kept_volumes_count() -> Result<()> {
             ["exec 3>/hidden; rm /hidden; dd if=/dev/zero bs=1M count=80 >&3", "fallocate -n -l 80M /etc/hosts"]
         {
             acme.is_stopped_for("hog", script, "MiB")?;
-            acme.say(&["start", "hog"])?;
+            acme.say(&["start", "hog", "--no-wait"])?;
         }
         acme.is_stopped_for(
             "hog",

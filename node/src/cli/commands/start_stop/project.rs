@@ -106,8 +106,8 @@ async fn change_service(
             return Ok(None);
         }
     }
-    // The wait for a goal also shows a failure.
-    let wait = WaitArgs { no_wait: wait.no_wait || goal.is_some() };
+    // The wait for a goal also shows a failure, and a job only returns to its schedule.
+    let wait = WaitArgs { no_wait: wait.no_wait || goal.is_some() || view.schedule.is_some() };
     let made = match change_container(api, verb, &id, &view.name, wait, out).await {
         Ok(()) => Some(verb),
         Err(error) if verb == Verb::Start && is_running_already(&error) => None,
