@@ -40,6 +40,7 @@ pub fn a_kill_for_memory_a_crash_a_loop_and_a_failed_check_differ_from_a_stop(me
     has_metric(mesh, docker, "godwit_containers_failing{kind=\"crash-loop\"} 1")?;
     let problems: Value = serde_json::from_str(&runc.get("/v1/problems")?)?;
     ensure!(problems[0]["container"] == looping["container"], "{problems}");
+    fails_health(mesh, docker, "looping at s1 is in a crash loop")?;
 
     docker.say(&["stop", "looping"])?;
     docker.say(&["update", "cache", "--memory", "64m", "-e", "VERSION=2"])?;
@@ -65,10 +66,14 @@ fn a_kill_after_a_move_outlasts_the_restart(mesh: &Mesh, from: &Node, to: &Node)
 fn other_ends_are_told_apart(mesh: &Mesh, reader: &Node, owner: &Node) -> Result<()> {
     deploy(reader, "job", "--site s2 --health-cmd false --health-interval 1s --health-retries 1", OBEDIENT)?;
     shows(mesh, reader, "job", "unhealthy")?;
+    fails_health(mesh, reader, "job at s2 fails its health check")?;
     for (command, label) in [("exit 137", "crashed"), ("exit 0", "completed")] {
         order(mesh, owner, "job", command)?;
         let job = shows(mesh, reader, "job", label)?;
         ensure!(job["state"] == "stopped", "{job}");
+        if label == "crashed" {
+            fails_health(mesh, reader, "job at s2 crashed")?;
+        }
         reader.say(&["start", "job"])?;
     }
     reader.say(&["stop", "job"])?;
@@ -95,6 +100,11 @@ fn shows(mesh: &Mesh, node: &Node, name: &str, label: &str) -> Result<Value> {
         ensure!(found["ending"]["label"] == label, "{found}");
         Ok(found)
     })
+}
+
+fn fails_health(mesh: &Mesh, node: &Node, problem: &str) -> Result<()> {
+    let script = format!("! godwit health >/tmp/health && grep '^FAIL  {problem}' /tmp/health");
+    mesh.until(problem, LONG, |_| node.site().shell(&script)).map(drop)
 }
 
 fn has_metric(mesh: &Mesh, node: &Node, series: &str) -> Result<()> {

@@ -160,6 +160,31 @@ fn reboots_stop_at_a_site_that_cannot_reboot_or_does_not_come_back() -> Result<(
 }
 
 #[test]
+fn reboots_stop_at_a_site_whose_service_crashes_but_not_for_an_older_crash() -> Result<()> {
+    let mesh = mesh_of(2, &Settings::default())?;
+    let (s1, s2) = (mesh.node(1), mesh.node(2));
+    mesh.nodes.iter().try_for_each(|node| node.site().shell(SYSTEMCTL).map(drop))?;
+    s2.site().shell(crate::endings::IMPORT)?;
+    s2.site().shell("godwit deploy --pin --name old --restart always shell -- sh -c 'sleep 1; exit 3'")?;
+    mesh.until("it is in a crash loop", LONG, |_| s2.complains("crash loop"))?;
+    says(&mesh, "godwit reboot s2 --no-wait", "")?;
+    shuts_down(&mesh, s2)?;
+    s2.power_on()?;
+    mesh.script_shows("", "godwit reboot --status", "s2 has rebooted")?;
+
+    // It ends soon after the reboot, as on a kernel that lacks something.
+    let fragile = "until [ -e /bad ]; do sleep 0.2; done; sleep 3; exit 4";
+    s2.site().shell(&format!("godwit deploy --pin --name new --stop-timeout 0 shell -- sh -c '{fragile}'"))?;
+    s2.site().shell("godwit rm --force old")?;
+    says(&mesh, "godwit reboot --all --no-wait", "")?;
+    shuts_down(&mesh, s2)?;
+    s2.power_on()?;
+    mesh.until("the service has started", LONG, |_| s2.show(&["exec", "new", "sh", "-c", ": >/bad"]))?;
+    mesh.script_shows("", "godwit reboot --status", "new at s2 crashed with exit code 4")?;
+    s1.site().shell("test ! -e /run/rebooting").map(drop)
+}
+
+#[test]
 fn stateless_replicas_leave_one_at_a_time() -> Result<()> {
     let mesh = mesh_of(2, &Settings::default())?;
     let (s1, s2) = (mesh.node(1), mesh.node(2));

@@ -9,7 +9,7 @@ use godwit_tests::artifacts::{self, run};
 use godwit_tests::genesis::Settings;
 use godwit_tests::setup::{command, invite};
 use godwit_tests::upgrade::refusal;
-use godwit_tests::wait::LONG;
+use godwit_tests::wait::{LONG, until};
 use godwit_tests::{Mesh, Node};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -25,6 +25,16 @@ pub fn joined(dir: &Path, sites: usize) -> Result<Mesh> {
         mesh.join(node(dir, &format!("n{number}"))?, &[], &Settings::usual())?;
     }
     Ok(mesh)
+}
+
+/// Whether a problem with this text makes `godwit health` fail. The dashboard's list must have it too.
+pub fn has_problem(node: &Node, text: &str) -> Result<bool> {
+    let output = artifacts::output(node.godwit()?.args(["--config", &node.config(), "health", "--json"]))?;
+    let health: Value = serde_json::from_slice(&output.stdout)?;
+    let is_named = health["problems"].to_string().contains(text);
+    let listed: Vec<Value> = serde_json::from_str(&node.get("/v1/problems")?)?;
+    let is_listed = listed.iter().any(|one| one["severity"] == "error" && one["problem"].to_string().contains(text));
+    Ok(is_named && is_listed && !output.status.success())
 }
 
 fn pending(mesh: &Mesh, at: &Node) -> Result<String> {
@@ -136,12 +146,26 @@ fn one_operator_changes_the_mesh_with_one_command_and_sites_join_after_the_found
     let joining = std::thread::spawn(move || run(&mut joining));
     let is_validator = |node: &&Node| node.ask::<Value>(&["status"]).is_ok_and(|status| status["role"] == "validator");
     for validator in mesh.nodes.iter().filter(is_validator).take(2) {
-        validator.post(&format!("/v1/proposals/{}/approve", pending(&mesh, validator)?), "")?;
+        let proposal = pending(&mesh, validator)?;
+        ensure!(has_problem(validator, "waits for this site")?, "`health` hides the proposal");
+        validator.post(&format!("/v1/proposals/{proposal}/approve"), "")?;
+        ensure!(!has_problem(validator, "waits for this site")?, "the site has decided");
     }
     joining.join().ok().context("a panic")??;
     mesh.add(late)?;
     ensure!(mesh.node(5).ask::<Value>(&["status"])?["role"] == "observer");
-    Ok(())
+
+    // Neither of these has a vote or a container, and only the observer may come and go.
+    let watcher = mesh.nodes.iter().find(is_validator).context("no site votes")?;
+    let idle = mesh.nodes[..4].iter().find(|node| !is_validator(node)).context("all sites vote")?;
+    mesh.node(5).kill()?;
+    idle.kill()?;
+    until("health names the dead sites", LONG, || {
+        ensure!(has_problem(watcher, &format!("{} does not answer", idle.name))?, "it is no problem");
+        watcher.complains("late does not answer")
+    })?;
+    ensure!(!has_problem(watcher, "late does not answer")?);
+    watcher.get("/v1/live").map(drop)
 }
 
 #[test]

@@ -63,6 +63,13 @@ fn a_validator_without_its_log_or_with_a_damaged_ledger_is_rebuilt_from_the_othe
     node.kill()?;
     fs::remove_file(Path::new(&node.data()).join("wal")).context("remove the log")?;
     node.start()?;
+    mesh.until("another site does not count its vote", LONG, |mesh| {
+        mesh.agree(&mesh.nodes)?;
+        mesh.node(1).complains("n2 is up, but does not vote")?;
+        ensure!(crate::joining::has_problem(mesh.node(1), "no margin is left")?, "the margin counts it");
+        ensure!(mesh.node(1).get("/metrics")?.contains("godwit_validator_margin 0"), "the metric counts it");
+        Ok(())
+    })?;
     votes_again(&mesh, &dir, node)?;
 
     node.kill()?;

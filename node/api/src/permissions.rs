@@ -40,6 +40,7 @@ const ROUTES: &[(Access, &[&str])] = &[
             "POST /v1/auth/redeem",
             "POST /v1/auth/register",
             "POST /v1/auth/token",
+            "GET /v1/live",
         ],
     ),
     (

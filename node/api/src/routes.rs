@@ -114,6 +114,7 @@ fn described() -> OpenApiRouter<Api> {
     OpenApiRouter::with_openapi(Document::openapi())
         .routes(routes!(status))
         .routes(routes!(health))
+        .routes(routes!(live))
         .routes(routes!(sites))
         .routes(routes!(members, submit_membership))
         .routes(routes!(approve))
@@ -198,6 +199,12 @@ async fn health(State(api): State<Api>) -> Result<(StatusCode, Json<HealthView>)
     let health = api.site.reads.health().await?;
     let status = if health.healthy { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     Ok((status, Json(health)))
+}
+
+/// Check that the daemon answers, for liveness probes. It needs no credentials, and says nothing about the site's health.
+#[utoipa::path(get, path = "/v1/live", responses((status = OK), (status = "default", body = ApiProblem)))]
+async fn live() -> StatusCode {
+    StatusCode::OK
 }
 
 /// List the sites of the mesh with their last gossiped capacity.

@@ -93,6 +93,7 @@ async fn each_request_has_its_status_and_each_refusal_its_reason() {
     let cam = "31".repeat(16);
     let requests: Vec<(Method, String, Option<Value>, u16)> = vec![
         (Method::GET, "/v1/health".into(), None, 503),
+        (Method::GET, "/v1/live".into(), None, 200),
         (Method::GET, "/v1/sites".into(), None, 200),
         (Method::GET, "/v1/members".into(), None, 200),
         (Method::GET, "/v1/mesh".into(), None, 200),

@@ -148,12 +148,12 @@ impl Metrics {
         registry.register("validators", "Validators of the mesh", self.validators.clone());
         registry.register(
             "validators_down",
-            "Validators that this site is not connected to",
+            "Validators that this site is not connected to, or that abstain",
             self.validators_down.clone(),
         );
         registry.register(
             "validator_margin",
-            "Connected validators beyond the quorum; negative without a quorum",
+            "Voting validators beyond the quorum; negative without a quorum",
             self.validator_margin.clone(),
         );
         registry.register(

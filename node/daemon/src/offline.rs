@@ -87,5 +87,5 @@ fn routes(hold: Hold) -> Router {
     };
     // Commands would repeat a request that is answered as unavailable.
     let refusal = move || async move { ApiProblem::new(Kind::Conflict, hold.problem()).remedy(hold.remedy()) };
-    Router::new().route("/v1/health", get(health)).fallback(refusal)
+    Router::new().route("/v1/health", get(health)).route("/v1/live", get(async || StatusCode::OK)).fallback(refusal)
 }

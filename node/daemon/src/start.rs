@@ -233,9 +233,9 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
     users.vouch_as(me, context.config.api.hashes_names);
     let images = NamedImages::open(runtime.clone(), context.config.data_dir.join(UPLOADS), context.config.upload_limit);
     let images = Arc::new(images.context("empty the directory for uploads")?);
-    let reads = start_reads(&core, &publisher, &remote, &warm, listeners.url());
     let (snapshots, validator) = (publisher.subscribe(), Validator(calls.core()));
     let governance = Governance::start(Arc::clone(&context), snapshots.clone(), validator.clone())?;
+    let reads = start_reads(&core, &publisher, &remote, &governance, &warm, listeners.url());
     let services =
         Services::start(Arc::clone(&context), calls.core(), Arc::clone(&remote), lifecycle.clone(), snapshots).await?;
     let commands = Arc::new(Commands {
@@ -468,6 +468,7 @@ fn start_reads(
     core: &LoopCore,
     publisher: &Publisher,
     remote: &Arc<Remote>,
+    governance: &Arc<Governance>,
     warm: &WarmStore,
     url: Option<&str>,
 ) -> Reads {
@@ -476,6 +477,7 @@ fn start_reads(
         context: Arc::clone(context),
         url: url.map(str::to_owned),
         remote: Arc::clone(remote),
+        governance: Arc::clone(governance),
         warm: warm.clone(),
         states: core.states.clone(),
         lan_names: LanNames::start(context, &publisher.subscribe(), &core.states),

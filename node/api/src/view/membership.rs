@@ -189,13 +189,13 @@ pub struct InvitationView {
 pub struct ValidatorsView {
     /// Number of validators.
     pub total: usize,
-    /// Those that are connected, this site included.
+    /// Those that are connected and vote, this site included.
     pub up: usize,
     /// The quorum.
     pub needed: usize,
     /// How many more may fail; negative without a quorum.
     pub margin: i64,
-    /// Names of those that are not connected.
+    /// Names of those that are not connected, or abstain.
     pub down: Vec<String>,
     /// Whether the mesh has enough sites for four validators, and fewer validators.
     pub should_promote: bool,

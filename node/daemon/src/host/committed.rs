@@ -75,7 +75,7 @@ impl Host {
     /// Updates the gauges that change without a block.
     pub(super) fn measure_governance(&self) {
         let validators = self.core.ledger.state().validators();
-        let down = self.core.validators_down();
+        let down = self.core.validators_down() + self.core.validators_abstaining();
         let gauge = |n: usize| i64::try_from(n).unwrap_or(i64::MAX);
         self.context.metrics.validators.set(gauge(validators.len()));
         self.context.metrics.validators_down.set(gauge(down));

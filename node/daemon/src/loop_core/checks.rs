@@ -36,6 +36,20 @@ impl LoopCore {
         validators.iter().filter(|site| **site != self.context.me && !self.context.net.is_reachable(site)).count()
     }
 
+    /// Whether this site has a seat and does not vote.
+    pub fn withholds_votes(&self) -> bool {
+        self.ledger.abstains() || self.ledger.pledge().is_some()
+    }
+
+    /// The number of validators that are connected and do not vote, this site included.
+    pub fn validators_abstaining(&self) -> usize {
+        let abstains = |site: &&SiteId| {
+            (**site == self.context.me || self.context.net.is_reachable(site))
+                && self.site.announced(now(), site).is_some_and(|its| its.has::<crate::membership::Abstains>())
+        };
+        self.ledger.state().validators().iter().filter(abstains).count()
+    }
+
     /// Whether this site has yet to bring a container up after a takeover, or has passed it on to the next holder.
     pub fn is_activating(&self, container: &ContainerId) -> bool {
         let state = self.ledger.state();

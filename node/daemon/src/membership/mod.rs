@@ -44,6 +44,7 @@ use godwit_protocol::record::quorum_recovery::RecoveryPlan;
 use godwit_protocol::{Event, Hash, SiteId};
 use parking_lot::Mutex;
 pub(super) use proposer::ENOUGH_VALIDATORS;
+pub(super) use seats::Abstains;
 use tokio::sync::Notify;
 use tracing::{debug, warn};
 pub(super) use validator::Validator;
@@ -177,7 +178,8 @@ impl Governance {
         self.book.lock().entry(id).map(change)
     }
 
-    fn proposals(&self) -> Vec<ProposalView> {
+    /// The proposals that this site knows, newest first.
+    pub fn proposals(&self) -> Vec<ProposalView> {
         let (state, mut book) = (self.state(), self.book.lock());
         book.expire(now());
         book.entries.iter().rev().map(|entry| self.view(&state, entry)).collect()

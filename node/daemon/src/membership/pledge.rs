@@ -53,7 +53,7 @@ fn survey(core: &LoopCore, plan: &RecoveryPlan, consents: &[Signed<Consent>]) ->
     }
     Ok(Survey {
         height: state.height(),
-        votes: !core.ledger.abstains() && core.ledger.pledge().is_none(),
+        votes: !core.withholds_votes(),
         accepts: core.ledger.accepted().has_plan(&state.mesh(), plan, consents),
     })
 }

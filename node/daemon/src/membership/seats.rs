@@ -10,11 +10,12 @@ use godwit_api::view::ProposedChange;
 use godwit_deadline::scaled;
 use godwit_ledger::seats::{Seats, Sighting};
 use godwit_options::clock::{self, now};
-use godwit_protocol::attributes::Attributes;
+use godwit_protocol::attributes::{Attributes, Tag};
 use godwit_protocol::record::amendment::MeshChange;
 use godwit_protocol::record::membership::{Change, Role};
 use godwit_protocol::seats::{Candidacy, Seating, Willingness};
 use godwit_protocol::{Millis, SiteId};
+use serde::{Deserialize, Serialize};
 use tracing::info;
 
 use super::book::Entry;
@@ -30,6 +31,17 @@ const POLL: Duration = Duration::from_millis(500);
 
 /// The time that each validator leaves to the one before it, so that they rarely propose at once.
 pub(super) const TURN: Duration = Duration::from_secs(3);
+
+/// The attribute by which a validator announces that it does not vote: its ledger was rebuilt, or it takes part in a recovery.
+#[derive(Serialize, Deserialize)]
+pub struct Abstains;
+
+// Asserted by any validator, about itself.
+// Checked by nobody: a lie only changes the margin that other sites show.
+impl Tag for Abstains {
+    const TAG: u16 = 210;
+    const CRITICAL: bool = false;
+}
 
 /// This site's view of a member.
 fn sighting(core: &LoopCore, site: &SiteId) -> Sighting {
@@ -81,7 +93,7 @@ pub(super) fn turns_ahead(core: &LoopCore) -> u32 {
 }
 
 impl Governance {
-    /// Sets this site's candidacy, its grants and its last recovery in its announcements.
+    /// Sets this site's candidacy, its grants, its abstention and its last recovery in its announcements.
     pub fn announce(&self, core: &mut LoopCore) {
         let is_own_departure =
             |entry: &Entry| entry.is_pending() && entry.proposer == self.me() && entry.is_departure();
@@ -98,6 +110,7 @@ impl Governance {
         let candidacy = (state.wanted_validators() > 0).then_some(Candidacy(willingness));
         let attributes = candidacy.iter().fold(core.empty_slots.clone(), Attributes::with);
         let attributes = attributes.with(&AnnouncedGrants::of(self.context.gate.policy(), &self.context.inherited));
+        let attributes = if core.withholds_votes() { attributes.with(&Abstains) } else { attributes };
         core.site.announce_also(state.last_recovery().iter().fold(attributes, Attributes::with));
     }
 

@@ -37,7 +37,7 @@ impl ReadApi for Reads {
     }
 
     fn health(&self) -> Pending<HealthView> {
-        Pending::spawn(self.clone().health(true))
+        Pending::spawn(self.clone().health())
     }
 
     fn problems(&self, caller: Caller) -> Pending<Vec<ProblemView>> {

@@ -12,6 +12,7 @@ use godwit_containers::{Check, State};
 use godwit_ledger::state::Auction;
 use godwit_net::{ALONE_PROBLEM, ALONE_REMEDY};
 use godwit_options::clock::now;
+use godwit_protocol::attributes::Attributes;
 use godwit_protocol::record::membership::Role;
 use godwit_protocol::version::{NEWEST_RULES, SiteStatus};
 use godwit_protocol::{ContainerId, Millis, SiteId};
@@ -20,11 +21,9 @@ use tokio::task::spawn_blocking;
 use super::{Parts, Reads};
 use crate::activity::Activity;
 use crate::advice;
-use crate::context::SiteContext;
 use crate::gossip::SETTLED;
 use crate::history::History;
-use crate::jobs::is_job;
-use crate::membership::ENOUGH_VALIDATORS;
+use crate::membership::{Abstains, ENOUGH_VALIDATORS};
 use crate::problem::{UNAWARE, UNAWARE_REMEDY, in_time};
 use crate::replica::ABSTAINS;
 use crate::snapshot::Snapshot;
@@ -38,9 +37,21 @@ const HANGS: Millis = Millis(5_000);
 const EARLY_EXIT_SHOWN: Millis = Millis(3_600_000);
 
 impl Reads {
-    /// Builds the health report. The snapshot is taken again after the engine has answered, because the ledger may have advanced.
-    /// `lists_endings` adds the containers that are stopped or have failed.
-    pub(super) async fn health(self, lists_endings: bool) -> Result<HealthView, ApiProblem> {
+    /// Builds the health report.
+    pub(super) async fn health(self) -> Result<HealthView, ApiProblem> {
+        let (mut health, snapshot, states) = self.examine().await?;
+        let (failing, notes) = snapshot.judge_failures(&self.parts.context, &self.parts.states.table(), &states);
+        health.problems.extend(failing.into_iter().chain(self.waiting_proposals()));
+        health.notes.splice(..0, notes);
+        health.healthy = health.problems.is_empty();
+        Ok(health)
+    }
+
+    /// Diagnoses the site, without failed containers and proposals. Also returns the snapshot and the engine's container states.
+    /// The snapshot is taken again after the engine has answered, because the ledger may have advanced.
+    pub(super) async fn examine(
+        &self,
+    ) -> Result<(HealthView, Arc<Snapshot>, BTreeMap<ContainerId, State>), ApiProblem> {
         let before = self.snapshots.latest().await?;
         let retention = Arc::clone(&self.parts.context.retention);
         let (checked, listed) = (Arc::clone(&self.parts.context.runtime), Arc::clone(&self.parts.context.runtime));
@@ -70,10 +81,17 @@ impl Reads {
         {
             health.notes.extend(DrainReport { on: true, connections, ..DrainReport::default() }.connections_problem());
         }
-        if lists_endings {
-            health.notes.splice(..0, snapshot.ending_notes(&self.parts.context, &self.parts.states.table(), &states));
-        }
-        Ok(health)
+        Ok((health, snapshot, states))
+    }
+
+    fn waiting_proposals(&self) -> impl Iterator<Item = Problem> {
+        self.parts.governance.proposals().into_iter().filter(|one| one.can_decide).map(|one| {
+            let id = one.proposal.short();
+            Problem {
+                problem: format!("a proposal of {} waits for this site: {}", one.proposer_name, one.what),
+                remedy: Some(format!("run `godwit member approve {id}`, or `godwit member reject {id}`")),
+            }
+        })
     }
 
     /// Lists the failures of the caller's containers and, unless it is a tenant's user, this site's health.
@@ -83,7 +101,8 @@ impl Reads {
             self.run(&self.from_memory, move |snapshot, parts| snapshot.failures(&caller, &parts.states.table()));
         let mut all = failures.await?;
         if sees_site {
-            let HealthView { problems, notes, .. } = self.health(false).await?;
+            let (HealthView { mut problems, notes, .. }, ..) = self.examine().await?;
+            problems.extend(self.waiting_proposals());
             for (severity, found) in [(ProblemSeverity::Error, problems), (ProblemSeverity::Warning, notes)] {
                 let view = |Problem { problem, remedy }| ProblemView { problem, remedy, severity, container: None };
                 all.extend(found.into_iter().map(view));
@@ -124,7 +143,8 @@ impl Snapshot {
         filling: Vec<Problem>,
     ) -> HealthView {
         let state = &self.state;
-        let is_away = |site: &SiteId| now().since(parts.context.started) > SETTLED && !self.is_heard(site);
+        let is_settled = now().since(parts.context.started) > SETTLED;
+        let is_away = |site: &SiteId| is_settled && !self.is_heard(site);
         let mut problems: Vec<Problem> = state
             .members()
             .filter(|member| state.is_suspended(&member.site))
@@ -192,11 +212,10 @@ impl Snapshot {
         let troubles = parts.context.sleep_troubles.lock().clone().into_iter();
         let troubles = troubles.map(|(id, (what, remedy))| (id, format!("{} {what}", name(&id)), remedy));
         for (container, problem, remedy) in hooks.chain(losses).chain(troubles) {
-            let is_own = self.home(&container).is_none_or(|home| home.tenant.is_none() && !self.is_foreign(&home));
-            if is_own { &mut problems } else { &mut guests }.push(Problem { problem, remedy });
+            if self.is_operators(&container) { &mut problems } else { &mut guests }.push(Problem { problem, remedy });
         }
         let (no_archive, few_archives) = parts.context.retention.judge_mesh(state, self.is_archive);
-        problems.extend(no_archive.filter(|_| self.is_awake && now().since(parts.context.started) > SETTLED));
+        problems.extend(no_archive.filter(|_| self.is_awake && is_settled));
         let (disputed, clocks) = self.judge_clocks(&parts.context.mesh_clock.differences());
         problems.extend(disputed);
         let (standing, pending) = self.judge_standing(now());
@@ -207,6 +226,8 @@ impl Snapshot {
         let validators = self.validators(is_up);
         let (problem, notes) = judge(&validators, advice::tolerate_a_loss(state));
         problems.extend(problem);
+        let (dead, absent) = if is_settled { self.judge_absences(now()) } else { Default::default() };
+        problems.extend(dead);
         if validators.margin < 0 {
             problems.extend(self.uncommitted_arrivals(states));
         }
@@ -245,6 +266,8 @@ impl Snapshot {
             }))
             .chain(leftovers)
             .chain(self.judge_agreements(&parts.context))
+            .chain(absent)
+            .chain(self.abstention_notes())
             .chain(self.judge_ephemeral_sites(is_away))
             .chain(godwit_space::health_note(&parts.context.config.data_dir))
             .chain(filling)
@@ -265,29 +288,6 @@ impl Snapshot {
             validators: Some(validators),
             backups: self.backup_ages(&parts.states.table()),
         }
-    }
-
-    /// Notes on containers that have failed or are stopped. They are no problems, or any guest could make its site unhealthy.
-    fn ending_notes(
-        &self,
-        context: &SiteContext,
-        table: &StateTable,
-        states: &BTreeMap<ContainerId, State>,
-    ) -> Vec<Problem> {
-        let failures = self.failures(&Caller::local(), table);
-        let is_stopped = |(id, state): &(&ContainerId, &State)| {
-            let has_failed = failures.iter().any(|one| one.container == Some(**id));
-            // A job or a Pod's member has done its work, or waits for its turn.
-            let is_expected = || {
-                (is_job(&self.state, id) || context.runtime.pod_runs().get(**id).is_some())
-                    && !context.stopped().has(id)
-            };
-            let is_explained = has_failed || context.ended().has(id) || self.standing.has_accepted_ban();
-            matches!(state, State::Ended { .. }) && self.is_at_rest(id) && !is_explained && !is_expected()
-        };
-        let stopped: Vec<_> = states.iter().filter(is_stopped).map(|(id, _)| self.history.container(id)).collect();
-        let failures = failures.into_iter().map(|one| Problem { problem: one.problem, remedy: one.remedy });
-        failures.chain(common("stopped", &stopped, "to start them with fresh processes: godwit start")).collect()
     }
 
     /// Returns problems for containers that exited right after a handoff, and notes for those that run again.
@@ -319,14 +319,31 @@ impl Snapshot {
     }
 
     /// Whether this site owns a container that is neither offered nor frozen.
-    fn is_at_rest(&self, id: &ContainerId) -> bool {
+    pub(super) fn is_at_rest(&self, id: &ContainerId) -> bool {
         self.state.container(id).is_some_and(|known| known.owner == self.me && known.open.is_none())
             && !self.frozen.contains(id)
     }
 
+    /// Whether a validator withholds its votes. A site of release 0.4.0 or earlier does not announce that.
+    fn is_abstaining(&self, site: &SiteId) -> bool {
+        if *site == self.me {
+            return self.abstains || self.standing.pledged.is_some();
+        }
+        let peer = self.observed.sites.get(site).filter(|peer| peer.announces);
+        peer.and_then(|peer| peer.attributes.as_deref()).is_some_and(Attributes::has::<Abstains>)
+    }
+
+    fn abstention_notes(&self) -> impl Iterator<Item = Problem> {
+        let others = self.state.validators().iter().filter(|site| **site != self.me && self.is_abstaining(site));
+        others.map(|site| Problem {
+            problem: format!("{} is up, but does not vote, so it counts as down", self.history.site(site)),
+            remedy: Some("`godwit health` there says why".to_owned()),
+        })
+    }
+
     fn validators(&self, is_connected: impl Fn(&SiteId) -> bool) -> ValidatorsView {
         let all = self.state.validators();
-        let down = all.iter().filter(|site| **site != self.me && !is_connected(site));
+        let down = all.iter().filter(|site| self.is_abstaining(site) || (**site != self.me && !is_connected(site)));
         let down: Vec<String> = down.map(|site| self.history.site(site)).collect();
         let (total, up, needed) = (all.len(), all.len() - down.len(), self.state.quorum().needed());
         let is_candidate =
@@ -362,7 +379,7 @@ fn judge(validators: &ValidatorsView, how_to_grow: &str) -> (Option<Problem>, Ve
     let tell = |problem: String, remedy: &str| Problem { problem, remedy: Some(remedy.to_owned()) };
     let down = |consequence: &str| {
         let problem =
-            format!("{up} of {total} validators are connected: {consequence} (down: {})", validators.down.join(", "));
+            format!("{up} of {total} validators can vote: {consequence} (down: {})", validators.down.join(", "));
         tell(problem, "check those sites and the network to them")
     };
     let (problem, mut notes) = match margin {
@@ -435,7 +452,7 @@ fn stranded(
 }
 
 /// Builds one problem for several containers, with one command that names them all; `None` if there are no names.
-fn common(problem: &str, names: &[String], remedy: &str) -> Option<Problem> {
+pub(super) fn common(problem: &str, names: &[String], remedy: &str) -> Option<Problem> {
     (!names.is_empty()).then(|| Problem {
         problem: format!("{problem}: {}", names.join(", ")),
         remedy: Some(format!("{remedy} {}", names.join(" "))),

@@ -4,11 +4,13 @@
 //! Invariant: no read waits for the loop, and the loop waits for no read.
 
 mod agreements;
+mod absences;
 mod alone;
 mod backups;
 mod clocks;
 mod endings;
 mod ephemeral;
+mod failures;
 mod handle;
 mod health;
 mod jobs;
@@ -25,6 +27,7 @@ mod volumes;
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock, Weak};
 
+pub(super) use failures::Fault;
 use godwit_api::error::ApiProblem;
 use godwit_api::pending::Pending;
 use godwit_api::view::{ContainerState, ContainerView, EndingView, StatusView};
@@ -41,6 +44,7 @@ pub(super) use vehicles::Reception;
 
 use super::backups::Backups;
 use super::context::SiteContext;
+use super::membership::Governance;
 use super::problem::stopping;
 use super::remote::Remote;
 use super::snapshot::{Publisher, Snapshot, Snapshots};
@@ -75,6 +79,7 @@ pub(super) struct Parts {
     /// The dashboard's address.
     pub url: Option<String>,
     pub remote: Arc<Remote>,
+    pub governance: Arc<Governance>,
     pub warm: WarmStore,
     pub states: States,
     pub names: NameService,

@@ -9,7 +9,6 @@ use std::time::{Duration, Instant};
 use std::{fs, io};
 
 use godwit_api::error::ApiProblem;
-use godwit_api::handles::ReadApi;
 use godwit_api::view::{DrainOutcome, DrainReport};
 use godwit_config::storage::json;
 use godwit_config::storage::layout::{BOOT, PROBLEMS_BEFORE_REBOOT, REBOOT_DRAIN};
@@ -18,19 +17,24 @@ use godwit_ledger::fleet::Condition;
 use godwit_ledger::reboot::{Action, Machine, Stage, duty};
 use godwit_options::clock::now;
 use godwit_protocol::record::reboot::{RebootChange, RebootStep};
-use godwit_protocol::{ContainerId, Hash, Millis, SiteId};
+use godwit_protocol::{ContainerId, Hash, Millis, SiteId, Time};
 use tracing::info;
 
 use crate::commands::Commands;
+use crate::jobs::is_job;
 use crate::keeper::{Next, Outcome, changes};
 use crate::loop_core::LoopCore;
 use crate::problem::unsaved;
+use crate::reads::Fault;
 
 /// The interval at which the round's current site observes its machine.
 const POLL: Duration = Duration::from_millis(500);
 
 /// The least time between the site's last record and one that only says what it waits for.
 const WAIT_REPORTS: Duration = Duration::from_secs(10);
+
+/// The time for which a site's services must run after its reboot, since one that cannot work there often crashes after its start.
+const PROBATION: Millis = Millis(20_000);
 
 /// The files by which the packages of Debian and of SUSE ask for a reboot.
 const REBOOT_FLAGS: [&str; 2] = ["/run/reboot-required", "/run/reboot-needed"];
@@ -42,6 +46,8 @@ struct RebootKeeper {
     is_draining: bool,
     /// The result of `systemctl reboot` in the present turn.
     ordered: Option<Result<(), String>>,
+    /// The time since which all containers have been started after the reboot.
+    started: Option<Time>,
 }
 
 /// The machine at one moment. A fact that the present stage does not need is absent.
@@ -59,7 +65,13 @@ impl Commands {
     pub fn keep_reboots(self: Arc<Self>) {
         let keeper = self.context.keepers.define("reboot", "take this site's turn to reboot");
         let keeper = keeper.woken_by(changes(&self.context.ledger)).paced(POLL);
-        let state = RebootKeeper { commands: self, last_record: Instant::now(), is_draining: false, ordered: None };
+        let state = RebootKeeper {
+            commands: self,
+            last_record: Instant::now(),
+            is_draining: false,
+            ordered: None,
+            started: None,
+        };
         keeper.spawn(state, |this| Box::pin(this.run()));
     }
 }
@@ -81,7 +93,8 @@ impl RebootKeeper {
             Some(Action::Append(change)) => {
                 if matches!(change, RebootChange::Step(_, RebootStep::Take(_))) {
                     let file = self.commands.context.config.data_dir.join(PROBLEMS_BEFORE_REBOOT);
-                    json::write(&file, &self.health_problems().await?).map_err(unsaved)?;
+                    let faults = self.commands.reads.faults(PROBATION).await?;
+                    json::write(&file, &faults.iter().map(identity).collect::<Vec<_>>()).map_err(unsaved)?;
                 }
                 self.commands.event_loop.append(change.into()).await?;
                 self.last_record = Instant::now();
@@ -120,8 +133,9 @@ impl RebootKeeper {
         Ok(())
     }
 
-    async fn observe(&self, stage: Stage) -> Result<Observed, ApiProblem> {
-        let Commands { context, event_loop, lifecycle, .. } = &*self.commands;
+    async fn observe(&mut self, stage: Stage) -> Result<Observed, ApiProblem> {
+        let commands = Arc::clone(&self.commands);
+        let Commands { context, event_loop, lifecycle, .. } = &*commands;
         let boot = boot_id(&context.config.run_dir).map_err(unsaved)?;
         let is_back = matches!(stage, Stage::Draining(before) | Stage::Rebooting(before) if before != boot);
         let drain = if self.is_draining { Some(lifecycle.drain_report().await?) } else { None };
@@ -137,23 +151,29 @@ impl RebootKeeper {
         Ok(Observed { boot, obstacle, validators_up, conditions, moving_live, drain, problem })
     }
 
-    async fn health_problems(&self) -> Result<Vec<String>, ApiProblem> {
-        Ok(ReadApi::health(&self.commands.reads).await?.problems.into_iter().map(|one| one.problem).collect())
-    }
-
-    /// The first problem of `godwit health` that the site did not have before its turn, or else a container that the reboot has stopped.
-    async fn problem(&self) -> Result<Option<String>, ApiProblem> {
+    /// The first fault that the site did not have before its turn, or else what its containers still have to show.
+    async fn problem(&mut self) -> Result<Option<String>, ApiProblem> {
         let context = &self.commands.context;
         let before: Vec<String> =
             json::read(&context.config.data_dir.join(PROBLEMS_BEFORE_REBOOT)).ok().flatten().unwrap_or_default();
-        if let Some(first) =
-            self.health_problems().await?.into_iter().find(|one| !before.iter().any(|old| is_same_problem(old, one)))
-        {
-            return Ok(Some(first));
+        let is_new = |fault: &Fault| !before.iter().any(|old| is_same_problem(old, &identity(fault)));
+        if let Some(first) = self.commands.reads.faults(PROBATION).await?.into_iter().find(is_new) {
+            return Ok(Some(first.text));
         }
-        let is_starting = context.has_rebooted() || !context.ended().all().is_empty();
-        Ok(is_starting.then(|| "not all of its containers have started: see `godwit ps`".to_owned()))
+        if context.has_rebooted() || !context.ended().all().is_empty() {
+            return Ok(Some("not all of its containers have started: see `godwit ps`".to_owned()));
+        }
+        let state = context.ledger.borrow().clone();
+        let has_services =
+            state.containers_of(&context.me).any(|(id, _)| !context.is_stopped(id) && !is_job(&state, id));
+        let is_early = has_services && now().since(*self.started.get_or_insert_with(now)) < PROBATION;
+        Ok(is_early.then(|| format!("its containers have run for less than {} s", PROBATION.0 / 1000)))
     }
+}
+
+/// The text by which a fault is known again after the reboot.
+fn identity(fault: &Fault) -> String {
+    fault.container.map_or_else(|| fault.text.clone(), |id| id.to_string())
 }
 
 /// Identifies this boot by the time at which it was first asked for. Sites in containers share the kernel's boot id.

@@ -49,25 +49,55 @@ impl Snapshot {
 
     /// The failures of the caller's containers, present ones first. Other operators' containers count only at this site.
     pub fn failures(&self, caller: &Caller, states: &StateTable) -> Vec<ProblemView> {
+        abridged_failures(self.all_failures(caller, states))
+    }
+
+    /// As [`Self::failures`], however many they are.
+    pub fn all_failures(&self, caller: &Caller, states: &StateTable) -> Vec<ProblemView> {
         let failure = |(id, known): (&ContainerId, &Container)| {
-            let ending = self.ending(id, known, states).filter(EndingView::is_failure)?;
+            let (summary, remedy, is_problem) = self.describe_failure(id, known, states)?;
             let is_ours = known.owner == self.me || self.home(id).is_none_or(|home| !self.is_foreign(&home));
             (is_ours && self.shows(caller, id)).then(|| ProblemView {
-                problem: format!("{} at {} {}", known.register.name, self.history.site(&known.owner), ending.summary)
+                problem: format!("{} at {} {summary}", known.register.name, self.history.site(&known.owner))
                     .replace(char::is_control, " "),
-                remedy: ending.remedy,
-                severity: if ending.is_problem { ProblemSeverity::Error } else { ProblemSeverity::Warning },
+                remedy,
+                severity: if is_problem { ProblemSeverity::Error } else { ProblemSeverity::Warning },
                 container: Some(*id),
             })
         };
         let mut failures: Vec<_> = self.state.containers().filter_map(failure).collect();
         failures.sort_by(|one, other| (one.severity, &one.problem).cmp(&(other.severity, &other.problem)));
-        if let Some(severity) = failures.get(FAILURES_LISTED).map(|next| next.severity) {
-            let problem = format!("{} more containers have failed", failures.len() - FAILURES_LISTED);
-            let remedy = Some("`godwit ps` lists them".to_owned());
-            failures.truncate(FAILURES_LISTED);
-            failures.push(ProblemView { problem, remedy, severity, container: None });
-        }
         failures
     }
+
+    /// A container's failure in words that follow its name, the remedy, and whether the failure lasts.
+    fn describe_failure(
+        &self,
+        id: &ContainerId,
+        known: &Container,
+        states: &StateTable,
+    ) -> Option<(String, Option<String>, bool)> {
+        let lasting = |summary: &str, remedy: &str| Some((summary.to_owned(), Some(remedy.to_owned()), true));
+        let state = states.state(id, known, self.is_heard(&known.owner)).0;
+        if states.is_paused(known, state) {
+            return lasting("is cut off and paused", "reconnect its site to more than two thirds of the validators");
+        }
+        // The owner's own health check asks its engine.
+        if state == ContainerState::Failed && known.owner != self.me {
+            return lasting("cannot be run there", "`godwit health` at that site says why");
+        }
+        let ending = self.ending(id, known, states).filter(EndingView::is_failure)?;
+        Some((ending.summary, ending.remedy, ending.is_problem))
+    }
+}
+
+/// Replaces the failures beyond [`FAILURES_LISTED`] by their number.
+pub fn abridged_failures(mut failures: Vec<ProblemView>) -> Vec<ProblemView> {
+    if let Some(severity) = failures.get(FAILURES_LISTED).map(|next| next.severity) {
+        let problem = format!("{} more containers have failed", failures.len() - FAILURES_LISTED);
+        let remedy = Some("`godwit ps` lists them".to_owned());
+        failures.truncate(FAILURES_LISTED);
+        failures.push(ProblemView { problem, remedy, severity, container: None });
+    }
+    failures
 }

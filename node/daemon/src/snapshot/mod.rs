@@ -14,6 +14,7 @@ pub mod views;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+pub(super) use endings::abridged_failures;
 use godwit_api::caller::Caller;
 use godwit_api::view::RouteView;
 use godwit_containers::Range;
