@@ -93,12 +93,21 @@ fn a_target_that_restarts_without_a_quorum_goes_on_fetching_pages() -> Result<()
     let handoff = Move::of(&mesh, Load::new(NAME, 128).with("--mode", "post-copy"))?;
     mesh.node(3).kill()?;
     handoff.go_on_to("resumed")?;
-    mesh.node(2).kill().and_then(|()| mesh.node(2).start())?;
+    mesh.node(2).kill()?;
+    let down = 5_000;
+    std::thread::sleep(Duration::from_millis(down));
+    mesh.node(2).start()?;
     mesh.until("the container has all its pages", LONG, |_| handoff.workload.check(&handoff.before))?;
     mesh.node(3).start()?;
     handoff.ends_at("s2")?;
     let timeline = mesh.node(2).show(&["timeline", &handoff.offer])?;
     ensure!(timeline.contains("the target has restarted"), "its figures pass for the whole move's: {timeline}");
+    let downtime: u64 = mesh.node(1).timeline(&handoff.offer)?.downtime_ms.unwrap_or_default().values().sum();
+    ensure!(downtime >= down, "the downtime leaves out the {down} ms without a target: {timeline}");
+    let metrics = mesh.node(1).get("/metrics")?;
+    let parts = metrics.lines().filter(|line| line.starts_with("godwit_") && line.contains("{part="));
+    let counted: u64 = parts.filter_map(|line| line.rsplit(' ').next()?.parse::<u64>().ok()).sum();
+    ensure!(counted == downtime, "the metric has {counted} ms, and the timeline {downtime}");
     Ok(())
 }
 

@@ -351,11 +351,11 @@ impl Metrics {
         self.access_refused.get_or_create(&Kind { kind }).inc();
     }
 
-    /// Updates the counters of offers, downtime, takeovers and memory losses from a committed event.
-    pub fn committed(&self, event: &Event) {
+    /// Updates the counters of offers, downtime, takeovers and memory losses from a committed event that `history` has.
+    pub fn committed(&self, event: &Event, history: &crate::history::History) {
         let ended = match event {
-            Event::Closed { done, .. } => {
-                for (part, took) in done.spans.still() {
+            Event::Closed { offer, done } => {
+                for (part, took) in history.spans(offer).unwrap_or(done.spans).still() {
                     self.standstill_ms.get_or_create(&Part { part }).inc_by(took.0);
                 }
                 "done"

@@ -72,7 +72,8 @@ fn content(message: &Message, names: &History) -> String {
         Message::Abort(abort) => format!("{}, attempt {}: {}", about(&abort.offer), abort.attempt, say(&abort.reason)),
         Message::Done(done) => {
             let still = done.spans.standstill();
-            format!("{}, {} transferred, downtime {still}", about(&done.offer), done.bytes)
+            let since = if super::outage::has_restarted(&done.spans) { " since the target's restart" } else { "" };
+            format!("{}, {} transferred, downtime {still}{since}", about(&done.offer), done.bytes)
         }
         Message::Reclaim(reclaim) => about(&reclaim.offer),
         Message::Membership(membership) => match &membership.proposal.change {

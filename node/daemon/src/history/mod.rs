@@ -9,6 +9,7 @@ mod explain;
 mod fleets;
 mod groups;
 mod moves;
+mod outage;
 mod shared_map;
 mod takeovers;
 
@@ -31,12 +32,13 @@ use godwit_protocol::policy::Policy;
 use godwit_protocol::policy::facts::Omissions;
 use godwit_protocol::policy::score::Scorecard;
 use godwit_protocol::record::bid::{Bid, Reason};
-use godwit_protocol::record::done::Done;
+use godwit_protocol::record::done::{Done, Spans};
 use godwit_protocol::record::membership::Change;
 use godwit_protocol::record::offer::Offer;
 use godwit_protocol::returns::Returning;
 use godwit_protocol::site::{LinkRate, OfferedNeeds};
 use godwit_protocol::{ContainerId, Event, Millis, OfferId, SiteId, Time, auction};
+use outage::Silence;
 use shared_map::SharedMap;
 
 /// The number of offers in the history, about 8 KB each. Beyond it, the oldest offer that has ended is dropped.
@@ -93,6 +95,8 @@ struct Entry {
     state: OfferState,
     ended: Option<String>,
     last_abort: Option<Reason>,
+    silence: Silence,
+    /// The target's report, completed by `silence`.
     done: Option<Done>,
     steps: Vec<Moment>,
 }
@@ -244,7 +248,7 @@ impl History {
             }
             Event::Awarded { offer, award } => self.at(*offer, |entry| {
                 entry.award = Some(award.clone());
-                entry.attempt = 1;
+                (entry.attempt, entry.silence) = (1, Silence::since(time));
                 entry.state = OfferState::Awarded;
                 let winner = award.winner(1).unwrap_or(entry.source);
                 let bids = if award.ranking.len() == 1 { "bid" } else { "bids" };
@@ -252,7 +256,7 @@ impl History {
             }),
             Event::Passed { offer, attempt, winner, reason } => self.at(*offer, |entry| {
                 entry.failures.push((entry.winner(entry.attempt), reason.clone()));
-                entry.attempt = *attempt;
+                (entry.attempt, entry.silence) = (*attempt, Silence::since(time));
                 entry.state = OfferState::Awarded;
                 entry.push("next", time, *winner, format!("attempt {attempt}: {}", say(reason)));
             }),
@@ -262,20 +266,23 @@ impl History {
                     let way = entry.ways.iter().find(|(site, _)| *site == entry.winner(*attempt));
                     let way = way.map(|(_, way)| format!(", moves {way}")).unwrap_or_default();
                     entry.push("ready", time, entry.winner(*attempt), format!("attempt {attempt}{way}"));
+                    entry.silence.prepared(time);
                 }
+                entry.silence.heard(time);
                 entry.state = OfferState::Ready;
             }),
             Event::Received { offer, owner, epoch, .. } => self.at(*offer, |entry| {
                 entry.state = OfferState::Received;
+                entry.silence.heard(time);
                 entry.push("receipt", time, *owner, format!("owner from epoch {epoch} on"));
             }),
             Event::Closed { offer, done } => self.at(*offer, |entry| {
                 entry.state = OfferState::Done;
-                entry.done = Some(*done);
+                entry.done = Some(Done { spans: entry.silence.complete(done.spans, time), ..*done });
                 let (restore, fill) = (done.spans.restore_ms, done.spans.fill_ms);
                 let mut detail = format!("{} transferred, restore {restore}, post-copy {fill}", done.bytes);
-                if done.spans.prepare_ms == Millis(0) && done.spans.total_ms > Millis(0) {
-                    detail += "; the target has restarted, and its downtime and other figures count only from then";
+                if outage::has_restarted(&done.spans) {
+                    detail += "; the target has restarted, so the downtime counts from its last record before that";
                 }
                 entry.push("done", time, entry.winner(entry.attempt), detail);
             }),
@@ -350,6 +357,11 @@ impl History {
     #[must_use]
     pub fn last_failure(&self, offer: &OfferId) -> Option<&(SiteId, Reason)> {
         self.offers.get(offer)?.failures.last()
+    }
+
+    /// The durations of a handoff that is done.
+    pub(crate) fn spans(&self, offer: &OfferId) -> Option<Spans> {
+        Some(self.offers.get(offer)?.done?.spans)
     }
 
     /// The container that an offer is for.
@@ -487,6 +499,7 @@ impl History {
             last_abort: None,
             ways: Vec::new(),
             links: BTreeMap::new(),
+            silence: Silence::since(time),
             done: None,
             steps: Vec::new(),
         };
