@@ -55,6 +55,19 @@ pub struct Report {
     /// The recoveries that the ledger continues through.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub recoveries: Vec<Break>,
+    /// The blocks after the checkpoint at which one validator could have forked the ledger.
+    pub forkable: Vec<Forkable>,
+}
+
+/// Consecutive blocks whose quorums need share only one validator: a sole one, or any of three of which two decide.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+pub struct Forkable {
+    /// The first of them.
+    pub from: Height,
+    /// The last of them.
+    pub to: Height,
+    /// The number of their validators.
+    pub validators: usize,
 }
 
 /// The progress of a running audit.
@@ -172,6 +185,7 @@ pub struct Auditor {
     signatures: u64,
     accepted: Accepted,
     recoveries: Vec<Break>,
+    forkable: Vec<Forkable>,
 }
 
 impl Auditor {
@@ -195,8 +209,8 @@ impl Auditor {
     /// Trusts a state: the blocks begin behind it.
     #[must_use]
     pub fn since(state: State) -> Self {
-        let (records, accepted, recoveries) = Default::default();
-        Self { state, checkpoint: None, records, signatures: 0, accepted, recoveries }
+        let (records, accepted, recoveries, forkable) = Default::default();
+        Self { state, checkpoint: None, records, signatures: 0, accepted, recoveries, forkable }
     }
 
     /// Continues through these recoveries. Any other ends the audit.
@@ -302,6 +316,13 @@ impl Auditor {
             }
             self.recoveries.push(Break::at(header));
         }
+        if header.height > self.trusted() && recovery.is_none() && state.quorum().rests_on_one() {
+            let (at, validators) = (header.height, state.validators().len());
+            match self.forkable.last_mut().filter(|last| last.to.next() == at && last.validators == validators) {
+                Some(last) => last.to = at,
+                None => self.forkable.push(Forkable { from: at, to: at, validators }),
+            }
+        }
         observe(block, &applied);
         self.state = applied.state;
         self.signatures += (records.len() + votes.len()) as u64;
@@ -325,6 +346,7 @@ impl Auditor {
             open_offers: state.offers().count(),
             signatures: self.signatures,
             recoveries: self.recoveries,
+            forkable: self.forkable,
         }
     }
 }

@@ -69,6 +69,12 @@ impl Quorum {
         self.of.saturating_sub(self.needed)
     }
 
+    /// Whether two quorums may share only one validator, which could then sign two blocks of one height.
+    #[must_use]
+    pub const fn rests_on_one(self) -> bool {
+        2 * self.needed <= self.of + 1
+    }
+
     /// Whether so many silent validators may decide something, with as many liars among the others as there can be.
     #[must_use]
     pub const fn may_decide(self, unheard: usize) -> bool {
@@ -102,6 +108,7 @@ mod tests {
                 (at_least != above, at_least.is_lowered(), above.is_lowered()),
                 (of % 3 == 0, of % 3 == 0, false)
             );
+            assert_eq!((above.rests_on_one(), at_least.rests_on_one()), (of == 1, of == 1 || of == 3), "{of}");
             // The consensus core counts in its own way.
             assert!((0..=of).all(|votes| at_least.is_met(votes) == (votes * 3000 > of * 1999)), "{of}");
         }

@@ -60,6 +60,7 @@ fn an_honest_ledger_passes_and_the_first_bad_block_of_any_other_is_named() -> Re
     let node = ledger(&dir)?;
     let verdict = audit(&node, Path::new(&node.data()))?;
     ensure!(verdict.ok && verdict.said.contains("audit: OK"), "an honest ledger: {}", verdict.said);
+    no_reader_answers_from_a_copy_that_has_lost_blocks(&node, &dir)?;
 
     for (number, (what, tamper)) in TAMPERS.into_iter().enumerate() {
         let copy = dir.join(format!("copy-{number}"));
@@ -72,7 +73,53 @@ fn an_honest_ledger_passes_and_the_first_bad_block_of_any_other_is_named() -> Re
             "{what}: block {VICTIM} is not named\n{}",
             verdict.said
         );
+        if what == "dropped" {
+            let export = read(&node, &["export"], &copy)?;
+            ensure!(!export.ok && export.said.contains("block 3 is missing"), "{}", export.said);
+        }
     }
+    ensure!(!verdict.said.contains("could have forked"), "four validators: {}", verdict.said);
+    let export = read(&node, &["export", "--to", "4"], Path::new(&node.data()))?;
+    ensure!(export.said.contains("records up to block 4, of 2"), "{}", export.said);
+    Ok(())
+}
+
+/// The newest blocks are in the database's log, whose reader stops at damage as at a torn end.
+fn no_reader_answers_from_a_copy_that_has_lost_blocks(node: &Node, dir: &Path) -> Result<()> {
+    const CHANGE: &str = "printf damage | dd of=$log bs=1 seek=$(($(stat -c %s $log) / 2)) conv=notrunc";
+    let damages = [CHANGE, &format!("{CHANGE}; rm SYNCED"), "truncate -s -100 $log", "truncate -s 0 $log"];
+    let (report, record) = (dir.join("report.html").display().to_string(), "0".repeat(64));
+    for (number, damage) in damages.into_iter().enumerate() {
+        let copy = dir.join(format!("lost-{number}"));
+        let script = format!("cp -a \"$0\" \"$1\"; cd \"$1/ledger\"; log=$(ls -S *.log | head -n 1); {damage}");
+        artifacts::run(std::process::Command::new("sh").args(["-ec", &script, &node.data()]).arg(&copy))?;
+        let readers: [&[&str]; 5] =
+            [&["audit"], &["audit", "--report", &report], &["custody", "web"], &["export"], &["prove", &record, "--dir"]];
+        for reader in readers {
+            let answer = read(node, reader, &copy)?;
+            ensure!(!answer.ok && answer.said.contains("has lost blocks"), "{reader:?} after `{damage}`: {}", answer.said);
+        }
+    }
+    ensure!(!Path::new(&report).exists(), "a report was written");
+    Ok(())
+}
+
+#[test]
+fn an_audit_says_where_one_validator_could_have_forked_the_ledger() -> Result<()> {
+    let mesh = crate::joining::joined(&artifacts::scratch("audit-forks")?, 3)?;
+    mesh.has_validators(3)?;
+    let node = mesh.node(1);
+    node.say(&["mesh", "set", "policy=eco"])?;
+    mesh.until("three validators have decided a block", godwit_tests::wait::LONG, |_| {
+        let said = node.show(&["audit", "--live"])?;
+        ensure!(said.contains("could have forked the ledger at block") && said.contains("(two of three decide)"), "{said}");
+        Ok(())
+    })?;
+    let audited: serde_json::Value = node.ask(&["audit", "--live"])?;
+    ensure!(audited["forkable"][0]["from"] == 1 && audited["forkable"][0]["validators"] == 1, "{audited}");
+    let checkpoint = format!("{}:{}", audited["height"], audited["tip"].as_str().unwrap_or_default());
+    let later: serde_json::Value = node.ask(&["audit", "--live", "--checkpoint", &checkpoint])?;
+    ensure!(!later["forkable"].to_string().contains(r#""from":1,"#), "a checkpoint rules earlier forks out: {later}");
     Ok(())
 }
 
@@ -118,7 +165,11 @@ struct Verdict {
 }
 
 fn audit(node: &Node, data: &Path) -> Result<Verdict> {
-    let output = artifacts::output(node.godwit()?.args(["--config", &node.config(), "audit"]).arg(data))?;
+    read(node, &["audit"], data)
+}
+
+fn read(node: &Node, command: &[&str], data: &Path) -> Result<Verdict> {
+    let output = artifacts::output(node.godwit()?.args(["--config", &node.config()]).args(command).arg(data))?;
     let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     Ok(Verdict { ok: output.status.success(), said })
 }

@@ -3,11 +3,12 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use godwit_file::Watermark;
 use godwit_protocol::{Event, RecordId};
-use rocksdb::{DB, Options};
+use rocksdb::{DB, DBRecoveryMode, ErrorKind, Options};
 
 use super::tables::Tables;
-use super::{BASE, COLUMNS, META, Place, StoreError};
+use super::{BASE, COLUMNS, META, Place, StoreError, TIP, Tip};
 use crate::block::{Committed, Height};
 use crate::genesis::Genesis;
 use crate::light::bundle::Bundle;
@@ -22,9 +23,34 @@ impl Archive {
     /// Opens the ledger in a directory as it is now; nothing in it is believed.
     ///
     /// # Errors
-    /// [`StoreError::Database`] if there is none, or none that can be read.
+    /// [`StoreError::Database`] if there is none, or none that can be read; [`StoreError::Incomplete`] if it has lost its last blocks.
     pub fn open(path: &Path) -> Result<Self, StoreError> {
-        let db = DB::open_cf_for_read_only(&Options::default(), path, COLUMNS, false);
+        // A running site raises the watermark after its write, so it is read first.
+        let synced = Height(Watermark::read(path));
+        // By default RocksDB takes a damaged record for the end of its log, and drops all later ones.
+        let (archive, is_log_whole) = match Self::open_with(path, DBRecoveryMode::TolerateCorruptedTailRecords) {
+            Err(StoreError::Database { source, .. }) if source.kind() == ErrorKind::Corruption => {
+                (Self::open_with(path, DBRecoveryMode::PointInTime)?, false)
+            }
+            opened => (opened?, true),
+        };
+        let tip = archive.tables().read::<Tip>(META, TIP, "its last height")?.map_or(Height(0), |tip| tip.height);
+        let why = if tip < synced {
+            format!("it ends at block {tip}, and has had block {synced}")
+        } else if !is_log_whole {
+            format!("its log is damaged after block {tip}")
+        } else if tip >= archive.base()? && archive.raw(tip).next().is_none() {
+            format!("its last block, {tip}, is missing")
+        } else {
+            return Ok(archive);
+        };
+        Err(StoreError::Incomplete { path: path.to_owned(), why })
+    }
+
+    fn open_with(path: &Path, recovery: DBRecoveryMode) -> Result<Self, StoreError> {
+        let mut options = Options::default();
+        options.set_wal_recovery_mode(recovery);
+        let db = DB::open_cf_for_read_only(&options, path, COLUMNS, false);
         let db = db.map_err(|source| StoreError::Database { what: "open", path: path.to_owned(), source })?;
         let archive = Self::sharing(Arc::new(db), path.to_owned());
         archive.tables().schema()?;

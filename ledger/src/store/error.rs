@@ -58,6 +58,14 @@ pub enum StoreError {
         #[source]
         source: Option<Box<Damage>>,
     },
+    /// A copy lacks blocks that it has had, so any answer from it could leave out what happened last.
+    #[error("the ledger in {path} has lost blocks: {why}")]
+    Incomplete {
+        /// The store's directory.
+        path: PathBuf,
+        /// The evidence.
+        why: String,
+    },
     /// Nothing is wrong with it, but this version of the program cannot go on from it.
     #[error("the ledger in {path} was written by a newer godwit: upgrade godwit")]
     OtherVersion {
@@ -90,7 +98,7 @@ impl StoreError {
     #[must_use]
     pub fn is_loss(&self) -> bool {
         match self {
-            Self::Damaged { .. } => true,
+            Self::Damaged { .. } | Self::Incomplete { .. } => true,
             // RocksDB reports a missing manifest as an error of the system.
             Self::Database { source, .. } => {
                 source.kind() == rocksdb::ErrorKind::Corruption

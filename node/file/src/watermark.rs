@@ -24,10 +24,13 @@ impl Watermark {
     #[must_use]
     pub fn open(directory: &Path) -> Self {
         let file = File::options().read(true).write(true).create(true).truncate(false).open(directory.join(NAME)).ok();
-        let mut words = [[0; 8]; 2];
-        let is_read = file.as_ref().is_some_and(|file| file.read_exact_at(words.as_flattened_mut(), 0).is_ok());
-        let [value, check] = words.map(u64::from_le_bytes);
-        Self { file, value: AtomicU64::new(if is_read && value == !check { value } else { 0 }) }
+        Self { value: AtomicU64::new(file.as_ref().map_or(0, value_in)), file }
+    }
+
+    /// Reads the watermark of a database without writing to its directory.
+    #[must_use]
+    pub fn read(directory: &Path) -> u64 {
+        File::open(directory.join(NAME)).map_or(0, |file| value_in(&file))
     }
 
     /// The highest position that is known to have been synced.
@@ -44,6 +47,13 @@ impl Watermark {
             let _ = file.write_all_at([value, !value].map(u64::to_le_bytes).as_flattened(), 0);
         }
     }
+}
+
+fn value_in(file: &File) -> u64 {
+    let mut words = [[0; 8]; 2];
+    let is_read = file.read_exact_at(words.as_flattened_mut(), 0).is_ok();
+    let [value, check] = words.map(u64::from_le_bytes);
+    if is_read && value == !check { value } else { 0 }
 }
 
 #[cfg(test)]

@@ -11,9 +11,10 @@ use godwit_api::routes::BLOCKS_MAX;
 use godwit_api::view::StatusView;
 use godwit_config::Config;
 use godwit_config::storage::genesis;
+use godwit_ledger::audit::Forkable;
 use godwit_ledger::block::{Committed, Height};
 use godwit_ledger::genesis::VersionedGenesis;
-use godwit_ledger::store::Archive;
+use godwit_ledger::store::{Archive, StoreError};
 use godwit_project::client::ApiClient;
 use godwit_project::terminal::error::{ApiError, CliError};
 use godwit_protocol::decode;
@@ -118,15 +119,35 @@ impl LedgerSource {
 /// Opens the ledger in a data directory or a copy of it, or a ledger directory itself. Its content is untrusted.
 ///
 /// # Errors
-/// If there is no ledger.
+/// If there is no ledger, or it has lost blocks.
 pub fn archive(dir: &Path) -> Result<Archive, CliError> {
     let ledger = Some(dir.join(godwit_config::storage::layout::LEDGER))
         .filter(|ledger| ledger.is_dir())
         .unwrap_or_else(|| dir.to_owned());
-    Archive::open(&ledger).map_err(|error| CliError::Part {
-        what: "open the ledger",
-        source: error.into(),
-        remedy: Some("name a site's data directory, or a copy of its `ledger` directory".to_owned()),
+    Archive::open(&ledger).map_err(|error| {
+        let remedy = match error {
+            StoreError::Incomplete { .. } => {
+                "copy the ledger again while its site is stopped, or use `--live` or `godwit follow`"
+            }
+            _ => "name a site's data directory, or a copy of its `ledger` directory",
+        };
+        CliError::Part { what: "open the ledger", source: error.into(), remedy: Some(remedy.to_owned()) }
+    })
+}
+
+/// The warning that a valid ledger need not be the mesh's only one; none if no validator alone could have forked it.
+pub fn fork_warning(forkable: &[Forkable]) -> Option<String> {
+    let blocks = |Forkable { from, to, validators }: &Forkable| {
+        let blocks = if from == to { format!("block {from}") } else { format!("blocks {from} to {to}") };
+        let quorum = if *validators == 1 { "a sole validator" } else { "two of three decide" };
+        format!("{blocks} ({quorum})")
+    };
+    let blocks: Vec<_> = forkable.iter().map(blocks).collect();
+    (!blocks.is_empty()).then(|| {
+        format!(
+            "one validator could have forked the ledger at {}; compare the last block's hash with that of other sites",
+            blocks.join(", ")
+        )
     })
 }
 

@@ -30,7 +30,7 @@ use serde::Serialize;
 
 use crate::cli::blocking::on_thread;
 use crate::cli::ledger_source::recoveries::{self, AcceptArgs};
-use crate::cli::ledger_source::{LedgerSource, SourceArgs, trusted_genesis};
+use crate::cli::ledger_source::{LedgerSource, SourceArgs, fork_warning, trusted_genesis};
 use crate::cli::period::Period;
 
 /// Arguments of `godwit audit`.
@@ -44,7 +44,7 @@ Examples:
   godwit audit --log porto.log --log faro.log ./data
   godwit audit --report q4.html --since 2026-10-01 --until 2026-12-31 ./data
 
-Names the first bad block and exits with 1 if there is one. Otherwise it prints the tip, the hash of the last block.
+Exits with 1 if a block is bad or the copy has lost blocks. Otherwise it prints the tip, the hash of the last block.
 Pass the height and tip as `--checkpoint` to a later audit to skip the certificates up to that block.
 It also exits with 1 at a recovery of a lost quorum, unless `--accept-recovery` has the hash that it prints.")]
 #[command(group = clap::ArgGroup::new("details").multiple(true), mut_arg("since", |arg| arg.requires("details")), mut_arg("until", |arg| arg.requires("details")))]
@@ -263,6 +263,7 @@ pub(in crate::cli) fn audited_text(audited: &Audited, logs: &[CheckedLog]) -> St
     ];
     rows.extend(trusted.map(|trusted| ("trusted", trusted)));
     rows.extend(report.recoveries.iter().map(|at| ("recovery", recoveries::passed(at))));
+    rows.extend(fork_warning(&report.forkable).map(|warning| ("warning", warning)));
     let mut text = fields(&rows);
     text.extend(logs.iter().map(CheckedLog::text));
     if matches!(audited, Audited::Ok(_)) {

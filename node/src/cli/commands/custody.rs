@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use godwit_api::resolve::SHORT_ID_LEN;
 use godwit_api::view::ActorView;
-use godwit_ledger::audit::{Auditor, Fault};
+use godwit_ledger::audit::{Auditor, Fault, Forkable};
 use godwit_ledger::block::Block;
 use godwit_ledger::custody::{Boundary, CitedRecord, Custody, CustodyTracker, Period};
 use godwit_ledger::recover::{Break, recovery_in};
@@ -24,7 +24,7 @@ use serde::Serialize;
 use crate::cli::blocking::on_thread;
 use crate::cli::ledger_source::actors::Attributions;
 use crate::cli::ledger_source::recoveries::{self, AcceptArgs};
-use crate::cli::ledger_source::{LedgerSource, SourceArgs, trusted_genesis};
+use crate::cli::ledger_source::{LedgerSource, SourceArgs, fork_warning, trusted_genesis};
 
 /// Arguments of `godwit custody`.
 #[derive(Args, Debug)]
@@ -65,6 +65,7 @@ struct CustodyReport {
     containers: Vec<Custody>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     recoveries: Vec<Break>,
+    forkable: Vec<Forkable>,
     #[serde(flatten)]
     notes: Notes,
 }
@@ -165,13 +166,14 @@ pub async fn custody(
     if containers.is_empty() {
         return Err(CliError::Input {
             what: name.to_owned(),
-            reason: format!("the ledger's {} blocks register no such container", ledger.height),
+            reason: format!("the ledger registers no such container up to block {}, of {} UTC", ledger.height, moment(ledger.time)),
             remedy: "check the name and the tenant; `godwit export` lists all records".to_owned(),
         });
     }
     notes.retain(&containers);
     let (height, time_ms, tip) = (ledger.height.0, ledger.time, ledger.tip);
-    out.show(&CustodyReport { height, time_ms, tip, containers, recoveries: ledger.recoveries, notes }, report_text)
+    let (recoveries, forkable) = (ledger.recoveries, ledger.forkable);
+    out.show(&CustodyReport { height, time_ms, tip, containers, recoveries, forkable, notes }, report_text)
 }
 
 fn report_text(report: &CustodyReport) -> String {
@@ -213,6 +215,7 @@ fn report_text(report: &CustodyReport) -> String {
         text + "\n"
     };
     let passed = report.recoveries.iter().map(|at| format!("recovery: {}\n", recoveries::passed(at)));
-    let sections: String = report.containers.iter().map(section).chain(passed).collect();
-    format!("{sections}verified up to block {}, of {} UTC\n", report.height, moment(report.time_ms))
+    let warning = fork_warning(&report.forkable).map(|warning| format!("warning: {warning}\n"));
+    let sections: String = report.containers.iter().map(section).chain(passed).chain(warning).collect();
+    format!("{sections}verified up to block {}, of {} UTC, with the hash {}\n", report.height, moment(report.time_ms), report.tip)
 }

@@ -13,6 +13,7 @@ use clap::{Args, ValueEnum};
 use godwit_project::client::ApiClient;
 use godwit_project::terminal::error::CliError;
 use godwit_project::terminal::output::Out;
+use godwit_project::terminal::output::table::moment;
 use rows::{CsvSink, JsonLinesSink, RowExporter, Sink};
 
 use crate::cli::blocking::on_thread;
@@ -78,19 +79,19 @@ pub async fn export(
     out: Out,
 ) -> Result<(), CliError> {
     let format = args.format.or_else(|| args.out.as_deref().and_then(Format::of)).unwrap_or(Format::Jsonl);
-    let target: Target = match &args.out {
-        Some(file) => Box::new(BufWriter::new(File::create(file).map_err(CliError::file("create", file))?)),
-        None if format == Format::Parquet => {
-            return Err(CliError::Input {
-                what: "--format parquet".to_owned(),
-                reason: "Parquet cannot be written to standard output".to_owned(),
-                remedy: "pass `--out FILE`".to_owned(),
-            });
-        }
-        None => Box::new(BufWriter::new(std::io::stdout())),
-    };
+    if format == Format::Parquet && args.out.is_none() {
+        return Err(CliError::Input {
+            what: "--format parquet".to_owned(),
+            reason: "Parquet cannot be written to standard output".to_owned(),
+            remedy: "pass `--out FILE`".to_owned(),
+        });
+    }
     // From the beginning: what an offer is about is known from where it was made.
     let source = LedgerSource::open(&args.source, 1, api).await?;
+    let target: Target = match &args.out {
+        Some(file) => Box::new(BufWriter::new(File::create(file).map_err(CliError::file("create", file))?)),
+        None => Box::new(BufWriter::new(std::io::stdout())),
+    };
     let base = source.base()?.0;
     if base > args.from.max(1) {
         out.remark(&format!("starting at block {base}: this ledger has no older blocks"));
@@ -105,17 +106,24 @@ pub async fn export(
             Format::Csv => Box::new(CsvSink::new(target)?),
             Format::Parquet => Box::new(columns::ParquetSink::new(target)?),
         };
-        source.blocks(1, |blocks| {
-            RowExporter::new(wanted, sink)
-                .accepting(accepted)
-                .write(blocks, &mut |height| shown.set_message(format!("export: block {height}")))
-        })
+        let mut last = None;
+        let written = source.blocks(1, |blocks| {
+            RowExporter::new(wanted, sink).accepting(accepted).beginning_at(base).write(blocks, &mut |header| {
+                shown.set_message(format!("export: block {}", header.height));
+                last = Some((header.height, header.time));
+            })
+        });
+        written.map(|(records, passed)| (records, passed, last))
     })
     .await?;
     bar.finish_and_clear();
-    let (records, passed) = written?;
+    let (records, passed, last) = written?;
     recoveries::remark(&passed, out);
-    out.remark(&format!("{records} records"));
+    match last {
+        Some((height, time)) if out.json => eprintln!("{}", serde_json::json!({ "height": height, "time_ms": time })),
+        Some((height, time)) => out.remark(&format!("{records} records up to block {height}, of {} UTC", moment(time))),
+        None => out.remark("0 records: this ledger has no such block"),
+    }
     Ok(())
 }
 

@@ -15,7 +15,7 @@ use super::AuditSummary;
 use super::chronicle::{Chronicle, Fact};
 use super::logs::CheckedLog;
 use crate::cli::actions;
-use crate::cli::ledger_source::recoveries;
+use crate::cli::ledger_source::{fork_warning, recoveries};
 
 /// The columns whose cells are never a member's text, and stay on one line.
 const FIXED: [&str; 11] =
@@ -111,6 +111,7 @@ fn verified(summary: &AuditSummary, logs: &[CheckedLog], chronicle: &Chronicle) 
                 dt { "Trusted" } dd { "block " (trusted.height.0) " by its hash; the certificates up to it were not verified" }
             }
             @for recovery in &ledger.recoveries { dt { "Trusted" } dd { (recoveries::passed(recovery)) } }
+            @if let Some(warning) = fork_warning(&ledger.forkable) { dt { "Warning" } dd { (warning) } }
             @for log in logs { dt { "Log" } dd { "that of " bdi { (log.site_name) } " " (log.verdict()) } }
             @if !lacking.is_empty() { dt { "Logs not verified" } dd { (lacking.join(", ")) } }
             dt { "Written" } dd { (second(now())) " by godwit " (env!("CARGO_PKG_VERSION")) }

@@ -7,7 +7,7 @@ use std::ops::RangeInclusive;
 use godwit_api::csv::defuse;
 use godwit_api::view::ActorView;
 use godwit_daemon::{History, summary};
-use godwit_ledger::block::Committed;
+use godwit_ledger::block::{Committed, Header};
 use godwit_ledger::record::record_id;
 use godwit_ledger::recover::{Accepted, Break, recovery_in};
 use godwit_project::terminal::error::CliError;
@@ -94,11 +94,13 @@ pub struct RowExporter {
     containers: BTreeMap<OfferId, ContainerId>,
     order: VecDeque<OfferId>,
     accepted: Accepted,
+    /// The height that is due, if gaps are refused.
+    next: Option<u64>,
 }
 
 impl RowExporter {
     pub fn new(wanted: RangeInclusive<u64>, sink: Box<dyn Sink>) -> Self {
-        Self { wanted, sink, containers: BTreeMap::new(), order: VecDeque::new(), accepted: Accepted::default() }
+        Self { wanted, sink, containers: BTreeMap::new(), order: VecDeque::new(), accepted: Accepted::default(), next: None }
     }
 
     /// Continues through these recoveries. Any other ends the export.
@@ -106,20 +108,29 @@ impl RowExporter {
         Self { accepted, ..self }
     }
 
+    /// Ends the export at any block from `base` on that is missing.
+    pub fn beginning_at(self, base: u64) -> Self {
+        Self { next: Some(base), ..self }
+    }
+
     /// Writes the records of the wanted blocks. Returns their number, and the recoveries up to the last of them.
     pub fn write(
         mut self,
         blocks: &mut dyn Iterator<Item = Result<Vec<u8>, BoxError>>,
-        progress: &mut dyn FnMut(u64),
+        progress: &mut dyn FnMut(&Header),
     ) -> Result<(u64, Vec<Break>), CliError> {
         let (mut count, mut passed) = (0, Vec::new());
         for block in blocks {
             let committed: Committed = block.and_then(|bytes| Ok(decode(&bytes)?)).map_err(read_error)?;
             let height = committed.block.header.height.0;
+            if let Some(due) = self.next.filter(|due| height > *due && due <= self.wanted.end()) {
+                return Err(read_error(format!("block {due} is missing").into()));
+            }
+            self.next = self.next.map(|_| height.saturating_add(1));
             if height > *self.wanted.end() {
                 break;
             }
-            progress(height);
+            progress(&committed.block.header);
             if let Some(recovery) = recovery_in(&committed.block) {
                 let at = Break::at(&committed.block.header);
                 if !self.accepted.has(&committed.block.header, recovery) {
