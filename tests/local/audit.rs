@@ -93,11 +93,20 @@ fn no_reader_answers_from_a_copy_that_has_lost_blocks(node: &Node, dir: &Path) -
         let copy = dir.join(format!("lost-{number}"));
         let script = format!("cp -a \"$0\" \"$1\"; cd \"$1/ledger\"; log=$(ls -S *.log | head -n 1); {damage}");
         artifacts::run(std::process::Command::new("sh").args(["-ec", &script, &node.data()]).arg(&copy))?;
-        let readers: [&[&str]; 5] =
-            [&["audit"], &["audit", "--report", &report], &["custody", "web"], &["export"], &["prove", &record, "--dir"]];
+        let readers: [&[&str]; 5] = [
+            &["audit"],
+            &["audit", "--report", &report],
+            &["custody", "web"],
+            &["export"],
+            &["prove", &record, "--dir"],
+        ];
         for reader in readers {
             let answer = read(node, reader, &copy)?;
-            ensure!(!answer.ok && answer.said.contains("has lost blocks"), "{reader:?} after `{damage}`: {}", answer.said);
+            ensure!(
+                !answer.ok && answer.said.contains("has lost blocks"),
+                "{reader:?} after `{damage}`: {}",
+                answer.said
+            );
         }
     }
     ensure!(!Path::new(&report).exists(), "a report was written");
@@ -112,7 +121,10 @@ fn an_audit_says_where_one_validator_could_have_forked_the_ledger() -> Result<()
     node.say(&["mesh", "set", "policy=eco"])?;
     mesh.until("three validators have decided a block", godwit_tests::wait::LONG, |_| {
         let said = node.show(&["audit", "--live"])?;
-        ensure!(said.contains("could have forked the ledger at block") && said.contains("(two of three decide)"), "{said}");
+        ensure!(
+            said.contains("could have forked the ledger at block") && said.contains("(two of three decide)"),
+            "{said}"
+        );
         Ok(())
     })?;
     let audited: serde_json::Value = node.ask(&["audit", "--live"])?;

@@ -3,8 +3,8 @@
 //! Invariant: the loop publishes before it acknowledges a write or sends a notice, so a later read sees that change.
 //! Invariant: no read waits for the loop, and the loop waits for no read.
 
-mod agreements;
 mod absences;
+mod agreements;
 mod alone;
 mod backups;
 mod clocks;

@@ -166,7 +166,11 @@ pub async fn custody(
     if containers.is_empty() {
         return Err(CliError::Input {
             what: name.to_owned(),
-            reason: format!("the ledger registers no such container up to block {}, of {} UTC", ledger.height, moment(ledger.time)),
+            reason: format!(
+                "the ledger registers no such container up to block {}, of {} UTC",
+                ledger.height,
+                moment(ledger.time)
+            ),
             remedy: "check the name and the tenant; `godwit export` lists all records".to_owned(),
         });
     }
@@ -217,5 +221,10 @@ fn report_text(report: &CustodyReport) -> String {
     let passed = report.recoveries.iter().map(|at| format!("recovery: {}\n", recoveries::passed(at)));
     let warning = fork_warning(&report.forkable).map(|warning| format!("warning: {warning}\n"));
     let sections: String = report.containers.iter().map(section).chain(passed).chain(warning).collect();
-    format!("{sections}verified up to block {}, of {} UTC, with the hash {}\n", report.height, moment(report.time_ms), report.tip)
+    format!(
+        "{sections}verified up to block {}, of {} UTC, with the hash {}\n",
+        report.height,
+        moment(report.time_ms),
+        report.tip
+    )
 }

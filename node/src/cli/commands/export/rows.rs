@@ -100,7 +100,14 @@ pub struct RowExporter {
 
 impl RowExporter {
     pub fn new(wanted: RangeInclusive<u64>, sink: Box<dyn Sink>) -> Self {
-        Self { wanted, sink, containers: BTreeMap::new(), order: VecDeque::new(), accepted: Accepted::default(), next: None }
+        Self {
+            wanted,
+            sink,
+            containers: BTreeMap::new(),
+            order: VecDeque::new(),
+            accepted: Accepted::default(),
+            next: None,
+        }
     }
 
     /// Continues through these recoveries. Any other ends the export.
