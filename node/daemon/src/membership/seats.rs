@@ -39,7 +39,7 @@ pub struct Abstains;
 // Asserted by any validator, about itself.
 // Checked by nobody: a lie only changes the margin that other sites show.
 impl Tag for Abstains {
-    const TAG: u16 = 210;
+    const TAG: u16 = 233;
     const CRITICAL: bool = false;
 }
 
