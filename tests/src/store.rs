@@ -15,8 +15,10 @@ pub const PASSWORD: &str = "correct-horse-battery";
 pub fn add_store(node: &Node, arguments: &str) -> Result<Value> {
     node.site().put(format!("{PASSWORD}\n").as_bytes(), "/root/password")?;
     let is_directory = arguments.split(' ').nth(1).is_some_and(|location| location.starts_with('/'));
+    // Earlier releases lack the flag.
+    let same_disk = is_directory && node.show(&["backup", "store", "add", "--help"])?.contains("--same-disk");
     let command = format!("backup store add {arguments} --password-file /root/password");
-    node.ask(&Vec::from_iter(command.split_whitespace().chain(is_directory.then_some("--same-disk"))))
+    node.ask(&Vec::from_iter(command.split_whitespace().chain(same_disk.then_some("--same-disk"))))
 }
 
 /// Makes an empty repository that restic opens at once. With a key from `restic init`, each command first spends half a second

@@ -243,7 +243,7 @@ impl Metrics {
         );
         registry.register(
             "disk_stops",
-            "Containers that this site stopped for disk space, by kind: limit or reserve",
+            "Containers that this site stopped for their disk limit, or paused for the ledger's reserve, by kind: limit or reserve",
             self.disk_stops.clone(),
         );
         registry.register(

@@ -243,6 +243,7 @@ fn the_backups_of_the_last_release_are_restored_and_verified() -> Result<()> {
     says(node, "godwit backup create till-s1; godwit exec till-s1 rm /data/f; godwit rm --force db", "")?;
 
     install_this_release(&mesh, node)?;
+    mesh.until("the store's disk is reported", LONG, |_| node.complains("is on this machine's own disk, and is lost"))?;
     godwit(node, "backup verify db")?;
     ensure!(godwit(node, &format!("backup restore {} --replace", text(&id)))?["resumed"] == true);
     ensure!(inside(node, "db", "cat /data/f /unnamed/f /f")? == "good\ngood\ngood");
