@@ -520,12 +520,6 @@ pub const KEYS: &[Key] = &[
          and no `image_limit_mb`, pulled images stay.",
     ),
     key(
-        "set_aside_keep_s",
-        "0",
-        "The site's running time after which it deletes set-aside data, such as the last files of a container that was \
-         taken over, in seconds. With 0 that data stays until a user removes it.",
-    ),
-    key(
         "backup_check_s",
         "604800",
         "The time between two checks of each backup store, in seconds. With 0 this site leaves the checks to the \

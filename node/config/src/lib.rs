@@ -112,9 +112,6 @@ pub struct Config {
     /// The free disk space below which unneeded images are collected, in bytes.
     #[doc(hidden)]
     pub image_min_free: u64,
-    /// The running time after which set-aside data is collected; none is never.
-    #[doc(hidden)]
-    pub set_aside_keep: Option<Millis>,
     /// The time between two checks of a backup store; none: this site checks no store.
     #[doc(hidden)]
     pub backup_check_every: Option<Millis>,
@@ -341,8 +338,6 @@ impl Config {
             image_limit: Some(layers.get("image_limit_mb", parse::integer(0_u64, 1 << 30))? << 20)
                 .filter(|bytes| *bytes > 0),
             image_min_free: layers.get("image_min_free_mb", parse::integer(0_u64, 1 << 30))? << 20,
-            set_aside_keep: Some(Millis(layers.get("set_aside_keep_s", parse::integer(0_u64, 1 << 30))? * 1000))
-                .filter(|keep| keep.0 > 0),
             backup_check_every: Some(Millis(layers.get("backup_check_s", parse::integer(0_u64, 1 << 30))? * 1000))
                 .filter(|every| every.0 > 0),
             backup_check_mb: layers.get("backup_check_mb", parse::integer(1_u64, 1 << 30))?,

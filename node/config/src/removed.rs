@@ -16,11 +16,15 @@ const fn removed(key: &'static str, value: &'static str, instead: &'static str) 
     Removed { key, value, instead }
 }
 
+/// Stands for every value of a key.
+const ANY: &str = "*";
+
 const REMOVED: &[Removed] = &[
     removed("access_whole_state", "true", "a vehicle reads only its own containers; upgrade a godwit-client 0.1.0"),
     removed("default_limits", "fixed", "a container has only the limits that it names, as by `--memory`"),
     removed("other_operators", "all", "another operator's containers need an agreement; see `godwit hosting --help`"),
     removed("prefix_guest_labels", "false", "the labels of other clusters' Pods get the prefix `guest.godwit.io`"),
+    removed("set_aside_keep_s", ANY, "set-aside data stays until `godwit aside rm`"),
     removed(
         "strict_compose",
         "false",
@@ -38,5 +42,5 @@ pub(super) fn has_key(key: &str) -> bool {
 /// The entry for a value, as a file, a variable or a flag spells it.
 pub(super) fn find(key: &str, value: &Value) -> Option<&'static Removed> {
     let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-    REMOVED.iter().find(|removed| removed.key == key && removed.value == text)
+    REMOVED.iter().find(|removed| removed.key == key && [ANY, text.as_str()].contains(&removed.value))
 }

@@ -188,7 +188,6 @@ fn every_bad_value_is_refused_by_the_name_of_its_key() {
         ("ledger_reserve_mb", "-1"),
         ("image_limit_mb", "-1"),
         ("image_min_free_mb", "-1"),
-        ("set_aside_keep_s", "-1"),
         ("backup_check_s", "-1"),
         ("backup_check_mb", "0"),
         ("upload_limit_mb", "-1"),
