@@ -123,7 +123,8 @@ fn all_that_a_container_writes_goes_with_it_there_and_back_twice() -> Result<()>
         let logged = node.site().shell("docker logs $(docker ps -q)")?;
         ensure!(!logged.contains("broken"), "{logged}");
         // What it had at the site that it left is gone.
-        let left = "docker ps -aq; docker volume ls -q; find /var/lib/docker/overlay2 -name large";
+        let left =
+            "docker ps -aq; docker volume ls -q; find /var/lib/docker/overlay2 /var/lib/docker/godwit -name large";
         mesh.until("nothing of it is left", LONG, |mesh| {
             let left = mesh.named(from)?.site().shell(left)?;
             ensure!(left.trim().is_empty(), "{left}");

@@ -64,7 +64,7 @@ fn a_route_that_was_flushed_comes_back(mesh: &Mesh, container: &Container, workl
 
 fn what_the_engine_was_told_to_remove_has_failed(mesh: &Mesh) -> Result<()> {
     let host = mesh.node(2);
-    host.site().shell("docker rm -f $(docker ps -q)")?;
+    host.site().shell("rm -rf /var/lib/docker/godwit; docker rm -f $(docker ps -q)")?;
     mesh.until("its site says so", LONG, |_| {
         let gone = host.container("open")?;
         ensure!(gone.state == "failed", "{gone:?}");

@@ -42,6 +42,7 @@ const ONE_SITE: &[Scenario] = &[
     ("backup", backup::a_backup_restores_memory_and_files_as_a_new_container_and_a_damaged_one_is_refused),
     ("compose", compose::a_dry_run_refuses_what_the_real_run_does_and_neither_changes_a_container),
     ("compose_keys", compose_keys::a_key_is_honoured_or_refused_until_its_loss_is_accepted),
+    ("unnamed", cleanup::prunes::a_volume_without_a_name_is_deleted_only_on_request),
     // Last, because it removes the site's images.
     ("prunes", cleanup::prunes::a_stopped_container_and_a_sleeper_outlast_dockers_prunes),
 ];

@@ -177,7 +177,7 @@ fn a_checkpoint_that_does_not_fit_is_never_resumed_and_its_loss_is_reported() ->
     let (_, workload) = mesh.deploy(node, node, &Load::new("one", 16).with("--volume", "data:/data"))?;
     let pages = "$(find /var/lib/godwit -path '*/sleep/*' -size +8M)";
     for (number, (harm, reported)) in (1..).zip([
-        ("date >$(dirname $(find /var/lib/docker/volumes -type f -name journal))/new".to_owned(), "files were changed"),
+        ("date >$(dirname $(find /var/lib/docker/godwit -type f -name journal))/new".to_owned(), "files were changed"),
         (format!("dd if=/dev/urandom of={pages} bs=4k seek=2000 count=1 conv=notrunc"), "damaged"),
         ("docker start $(docker ps -aq)".to_owned(), "started through its engine"),
     ]) {

@@ -5,8 +5,6 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use godwit_tests::application::{Application, cases};
 use godwit_tests::genesis::Settings;
-use godwit_tests::mesh::Load;
-use godwit_tests::wait::LONG;
 use godwit_tests::{Lab, Mesh, Node};
 use serde_json::{Value, json};
 
@@ -108,27 +106,4 @@ fn a_sleeper_gets_its_stop_signal_before_a_move_with_a_restart() -> Result<()> {
     let by_command = stops_at(first)?;
     ensure!((by_drain.trim(), by_command.trim()) == ("x", "xx"), "its stop signals: {by_drain:?}, then {by_command:?}");
     Ok(())
-}
-
-#[test]
-fn the_first_sleep_and_doctor_warn_of_dockers_prune_and_the_remedy_saves_the_sleeper() -> Result<()> {
-    let mesh = Mesh::joined_in_lab(&[], &[Settings::usual()])?;
-    let (node, site) = (mesh.node(1), mesh.node(1).site());
-    let (_, workload) = mesh.deploy(node, node, &Load::new("one", 4).with("--volume", "/data"))?;
-    let before = workload.remember()?;
-    let said = site.shell("godwit sleep one 2>&1")?;
-    ensure!(said.contains("system prune"), "{said}");
-    mesh.until("the log warns", LONG, |_| (node.logged("system prune")? == 1).then_some(()).context("it does not"))?;
-
-    let with_settings = |command: &str| site.shell(&format!("export DOCKER_CONFIG=/tmp; {command}"));
-    let check = || -> Result<Value> {
-        let all: Vec<Value> = serde_json::from_str(&with_settings("godwit doctor --json || true")?)?;
-        all.into_iter().find(|check| check["name"] == "engine: prunes").context("doctor says nothing")
-    };
-    let (found, setting) = (check()?, r#""pruneFilters": ["label!=io.godwit.mesh"]"#);
-    ensure!(found["verdict"] == "warn" && found["remedy"].as_str().is_some_and(|it| it.contains(setting)), "{found}");
-    node.put("/tmp/config.json", format!("{{{setting}}}").as_bytes())?;
-    ensure!(check()?["verdict"] == "pass");
-    with_settings("docker system prune --all --volumes --force && docker container prune --force")?;
-    workload.check(&before)
 }

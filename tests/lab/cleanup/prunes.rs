@@ -1,4 +1,4 @@
-//! Docker's prunes cost no container its files, its volumes or its memory.
+//! Data stays: through Docker's prunes, and through a removal without `--volumes`.
 
 use anyhow::{Result, ensure};
 use godwit_tests::Mesh;
@@ -59,7 +59,25 @@ pub fn a_stopped_container_and_a_sleeper_outlast_dockers_prunes(mesh: &Mesh) -> 
     ensure!(sleeper.acknowledged()? == [4711], "the sleeper lacks its files");
     has_files("three")?;
 
-    run("godwit rm --force rest sleeper; godwit volume rm rest", "")?;
+    run("godwit rm --force --volumes rest sleeper; godwit volume rm rest", "")?;
     let left = "echo [$(find /var/lib/docker/godwit -mindepth 3; docker volume ls -q)]";
     mesh.until("their files are deleted", LONG, |_| says(node, left, "[]")).map(drop)
+}
+
+/// For a single site with Docker.
+pub fn a_volume_without_a_name_is_deleted_only_on_request(mesh: &Mesh) -> Result<()> {
+    let node = mesh.node(1);
+    let run = |script: &str, expected: &str| says(node, script, expected).map_err(|why| mesh.explained(why));
+    let listed = |prefix: &str| format!("$(godwit volume list | grep -o '^{prefix}[.][^ ]*')");
+    let write = |name: &str| format!("godwit exec {name} -- sh -c 'echo paid >/unnamed/f'");
+    let single = format!("{}; {}", deploy("till", "-v /unnamed"), write("till"));
+    run(&format!("docker inspect shell >/dev/null || {{ {MAKE_IMAGE}; }}; {single}; godwit rm --force till"), "")?;
+    run(&format!("godwit volume export {0} | tar -xO; godwit volume rm {0}", listed("till")), "paid")?;
+    run(&format!("{single}; godwit rm --force --volumes till; echo [{}]", listed("till")), "[]")?;
+
+    let service = "{ image: shell, entrypoint: [sleep, infinity], stop_signal: SIGKILL, volumes: [/unnamed] }";
+    node.put("/tmp/kiosk.yaml", format!("{{ name: kiosk, services: {{ db: {service} }} }}").as_bytes())?;
+    let [apply, down] = ["apply", "down"].map(|command| format!("godwit {command} -f kiosk.yaml"));
+    run(&format!("{apply}; {}; {down}; {apply}; godwit exec kiosk-db -- cat /unnamed/f", write("kiosk-db")), "paid")?;
+    run(&format!("{down}; {down} --volumes; echo [{}]", listed("kiosk-db")), "[]").map(drop)
 }

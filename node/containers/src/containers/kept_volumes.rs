@@ -3,6 +3,8 @@
 //! While its container exists, a named volume is one of the container's volumes, and moves with it. Afterwards it lies in
 //! `volumes/SCOPE/NAME` of the site at which the container was removed.
 //!
+//! A volume without a name is kept under the container's prefix, or else under one that its [removal](keep_unnamed_volumes) gives it.
+//!
 //! Invariant: only [`Containers::remove_kept`] deletes a volume that has content.
 
 use std::fs::{self, DirBuilder};
@@ -11,6 +13,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use godwit_oci::remount::CONTENT;
+use godwit_protocol::container::Kind;
 use godwit_protocol::{ContainerId, Hash};
 use tokio::sync::Mutex;
 
@@ -20,8 +23,8 @@ use crate::blocking::on_thread;
 use crate::copy::scratch;
 use crate::copy::volume::aside_name;
 use crate::engine::{Container, Engine};
-use crate::tree_move::{delete_tree, rename_synced};
-use crate::{Deploy, ErrorKind, State};
+use crate::tree_move::{delete_tree, rename_synced, sync_name};
+use crate::{Deploy, ErrorKind, Spec, State};
 
 /// Held while a member with named volumes is removed. Two at once would each leave a shared volume to the other.
 static LEAVING: Mutex<()> = Mutex::const_new(());
@@ -32,13 +35,52 @@ static MOVING: [Mutex<()>; 256] = [const { Mutex::const_new(()) }; 256];
 /// The directory of all kept volumes, in the runtime's state directory.
 pub const KEPT: &str = "volumes";
 
+/// The directory of the empty files `ID.SCOPE`, which say where a container's volumes without a name go at its removal.
+const REMOVED: &str = "removed";
+
 /// The directory of a scope's kept volumes.
 pub fn kept_volumes_dir(state: &Path, scope: Hash) -> PathBuf {
     state.join(KEPT).join(scope.to_string())
 }
 
+/// Has the coming removal of a container keep its volumes without a name in this scope, also after a crash. Blocks.
+pub fn keep_unnamed_volumes(state: &Path, container: ContainerId, scope: Hash) -> io::Result<()> {
+    let note = state.join(REMOVED).join(format!("{container}.{scope}"));
+    fs::create_dir_all(state.join(REMOVED)).and_then(|()| fs::File::create(&note)).and_then(|_| sync_name(&note))
+}
+
+/// The file and the scope that [`keep_unnamed_volumes`] has noted for a container.
+fn removal_note(state: &Path, container: ContainerId) -> Option<(PathBuf, Hash)> {
+    let (notes, start) = (fs::read_dir(state.join(REMOVED)).ok()?, format!("{container}."));
+    notes.flatten().find_map(|note| Some((note.path(), note.file_name().to_str()?.strip_prefix(&start)?.parse().ok()?)))
+}
+
+/// Follows the removal of a container from this site.
+pub(super) fn forget_removal(state: &Path, container: ContainerId) {
+    removal_note(state, container).into_iter().for_each(|(note, _)| drop(fs::remove_file(note)));
+}
+
+/// A deployment whose volumes all outlive its container, in `scope` unless it has one.
+pub(super) fn with_lasting_volumes(mut deploy: Deploy, scope: Hash) -> Deploy {
+    deploy.volume_scope.get_or_insert(scope);
+    deploy.options.volume_prefix = Some(deploy.options.unnamed_prefix(&deploy.name, deploy.container));
+    deploy
+}
+
+/// A deployment as its container's removal sees it. Volumes without a name end with a Pod, as an `emptyDir` does, and with a
+/// stateless container that has no prefix, as they do at each of its moves.
+pub(super) fn as_removed(state: &Path, deploy: Deploy) -> Deploy {
+    let has_data = deploy.kind == Kind::Stateful && deploy.options.pod.is_none();
+    match removal_note(state, deploy.container) {
+        Some((_, scope)) if has_data => with_lasting_volumes(deploy, scope),
+        _ => deploy,
+    }
+}
+
 /// Deletes the partial trees that a crash has left among the kept volumes. Blocks.
 pub fn sweep_kept_volumes(state: &Path) {
+    // Ahead of time, because a removal must work on a full disk.
+    drop(fs::create_dir(state.join(REMOVED)));
     fs::read_dir(state.join(KEPT)).into_iter().flatten().flatten().for_each(|scope| scratch::sweep(&scope.path()));
 }
 
@@ -93,6 +135,8 @@ impl<E: Engine> Containers<E> {
 
     /// Removes a container, after keeping the volumes that `found` lists.
     pub(super) async fn remove_keeping(&self, container: ContainerId, found: &Container) -> Result<(), ErrorKind> {
+        let removed = |spec: Spec| Spec { deploy: as_removed(&self.config.state, spec.deploy), ..spec }.to_json();
+        let found = &Container { spec: found.spec().ok().map(removed).transpose()?, ..found.clone() };
         let options = found.spec().map(|spec| spec.deploy.options).ok();
         let may_share = options.is_some_and(|options| options.group.is_some() && !options.named_volumes.is_empty());
         let _turn = if may_share { Some(LEAVING.lock().await) } else { None };
@@ -114,7 +158,7 @@ impl<E: Engine> Containers<E> {
         // A restore from a backup or a checkpoint has adopted nothing.
         let found = if self.pending_start(container).await?.is_some() { None } else { self.find(container).await? };
         let Some(found) = found else { return self.settle_staged(container, State::Absent).await };
-        let deploy = found.spec().ok().map(|spec| spec.deploy);
+        let deploy = found.spec().ok().map(|spec| as_removed(&self.config.state, spec.deploy));
         let Some(deploy) = deploy.filter(|deploy| deploy.volume_scope.is_some()) else { return Ok(()) };
         self.forget_absent_members(&deploy).await?;
         self.remove_keeping(container, &found).await

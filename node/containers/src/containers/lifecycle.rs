@@ -199,6 +199,7 @@ impl<E: Engine> Containers<E> {
                 self.unpause(container).await?;
                 self.run_pre_stop(&[container]).await;
                 self.engine.stop(&found).await?;
+                self.keep_image(container);
                 self.forfeit_sleep(container).await
             }
             // Pages that it lost are given up with that: whoever asks has looked whether its source still has them.
@@ -267,6 +268,7 @@ impl<E: Engine> Containers<E> {
         JobLogs(&self.config).remove(container);
         NeedsBook(&self.config).remove(container);
         self.forget_after_move(container);
+        super::kept_volumes::forget_removal(&self.config.state, container);
         self.clear_stopped_flag(container);
         self.forget_move(container)?;
         self.forget_withheld(container).await?;

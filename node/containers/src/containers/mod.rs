@@ -68,7 +68,9 @@ use godwit_checkpoint::precopy;
 use godwit_deadline::scaled;
 use godwit_protocol::{Address, ContainerId, Millis};
 pub use hooks::LEFT_TO_HOOK;
-pub use kept_volumes::{KEPT, kept_name, kept_volumes_dir, merge_kept_volumes, sweep_kept_volumes};
+pub use kept_volumes::{
+    KEPT, keep_unnamed_volumes, kept_name, kept_volumes_dir, merge_kept_volumes, sweep_kept_volumes,
+};
 pub use name_servers::NameServers;
 use parking_lot::{Mutex, MutexGuard};
 use pending_start::PendingStarts;

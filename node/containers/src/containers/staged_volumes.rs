@@ -12,7 +12,7 @@ use std::sync::Arc;
 use godwit_protocol::ContainerId;
 
 use super::Containers;
-use super::kept_volumes::{KEPT, each_volume, kept_name};
+use super::kept_volumes::{KEPT, as_removed, each_volume, kept_name};
 use super::volume_dirs::VolumeDirs;
 use crate::copy::scratch;
 use crate::disk::sync;
@@ -35,10 +35,9 @@ pub fn stage_volumes(
     let mut saved = Arc::new(Unpacked::open_group(store)?).members();
     saved.retain(|one| members.contains(&one.spec.deploy.container));
     let (own, others): (Vec<_>, Vec<_>) = saved.iter().partition(|one| one.spec.deploy.container == container);
-    let Some((own, scope)) = own.first().and_then(|own| Some((own, own.spec.deploy.volume_scope?))) else {
-        return Ok(());
-    };
-    let (deploy, staged) = (&own.spec.deploy, staged_dir(state, container));
+    let Some(own) = own.first() else { return Ok(()) };
+    let (deploy, staged) = (&as_removed(state, own.spec.deploy.clone()), staged_dir(state, container));
+    let Some(scope) = deploy.volume_scope else { return Ok(()) };
     let partial = staged.with_extension("partial");
     let clear = |path: &Path| if path.exists() { godwit_disk::remove_tree(path) } else { Ok(()) };
     clear(&partial).map_err(ErrorKind::io("remove", &partial))?;

@@ -3,10 +3,13 @@
 use std::sync::Arc;
 
 use godwit_api::error::{ApiProblem, Kind};
+use godwit_config::storage::layout::ENGINE;
 use godwit_containers::State;
 use godwit_containers::containers::job::StopCause;
+use godwit_containers::containers::keep_unnamed_volumes;
 use godwit_containers::traits::StateOps;
 use godwit_daemon_routing::tenants;
+use godwit_protocol::profile::Instance;
 use godwit_protocol::record::register::Retire;
 use godwit_protocol::{ContainerId, Message};
 use tracing::warn;
@@ -113,8 +116,12 @@ impl Lifecycle {
         state.check_may_leave(&container).map_err(|refusal| super::group::refused(&refusal))?;
         let attributes = state.container_attributes(&container);
         let note = state.container(&container).map(|known| tenants::note(state, known.register.address, attributes));
+        // A service's container is made on demand, and no user removes it.
+        let scope = (!attributes.has::<Instance>()).then(|| state.first_name_scope(&container));
         let this = self.clone();
         Ok(Completion::spawn(async move {
+            let directory = this.context.config.data_dir.join(ENGINE);
+            scope.map_or(Ok(()), |scope| keep_unnamed_volumes(&directory, container, scope)).map_err(unsaved)?;
             let _secured =
                 if is_down { Some(this.protector.secure_volumes(container).await.map_err(engine)?) } else { None };
             this.take_down(claim, note, force).await

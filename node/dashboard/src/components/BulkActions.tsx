@@ -51,7 +51,7 @@ export function BulkActions({ chosen, onFailures }: Props) {
         send={remove}
         danger
       >
-        <p>Each is stopped and deleted with its files. Only named volumes stay. This cannot be undone.</p>
+        <p>Each is stopped and deleted with its files. Only its volumes stay. This cannot be undone.</p>
       </EachButton>
     </span>
   );

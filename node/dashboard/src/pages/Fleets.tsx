@@ -181,7 +181,7 @@ function Controls({ view }: { view: View }) {
         </DialogButton>
       )}
       <DialogButton label="Remove" title={`Remove ${name}?`} danger button={IN_ROW} action={remove}>
-        <p>All members are stopped and deleted with their files. Only their named volumes stay.</p>
+        <p>All members are stopped and deleted with their files. Only their volumes stay.</p>
       </DialogButton>
     </>
   );

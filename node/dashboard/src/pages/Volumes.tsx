@@ -24,7 +24,7 @@ export default function Volumes() {
   // Until all sites have declared their volumes, each answer costs a request to those.
   const volumes = api.useQuery("get", "/v1/volumes", { params: { query: { tenant } } }, { refetchInterval: 15_000 });
   return (
-    <Page title="Volumes" lead="A named volume moves with its container, and stays when that is removed.">
+    <Page title="Volumes" lead="A volume moves with its container, and stays when that is removed.">
       <div className="toolbar">
         <SearchInput label="Search volumes" value={search} onChange={setSearch} />
         <TenantInput onFilter={setTenant} />

@@ -1,5 +1,6 @@
-//! Finds and deletes named volumes, and sends a deployment to the site that keeps its volumes.
+//! Finds and deletes kept volumes, and sends a deployment to the site that keeps its volumes.
 
+use std::collections::BTreeSet;
 use std::sync::Once;
 
 use godwit_api::resolve::is_id_prefix;
@@ -89,6 +90,29 @@ pub fn warn_of_namesakes(list: &VolumeList, matters: impl Fn(&String) -> bool) {
 
 pub async fn remove(api: &ApiClient, tenant: Option<&str>, name: &str) -> Result<(), CliError> {
     Ok(api.act(Method::DELETE, &["v1", "volumes", name], &query(tenant)).await?)
+}
+
+/// The prefix of the container that has left a volume for which it had no name. One that was set aside has a further suffix, and
+/// no prefix.
+pub fn unnamed_prefix_of(volume: &str) -> Option<&str> {
+    volume.rsplit_once('.').map(|(prefix, _)| prefix).filter(|prefix| is_unnamed_of(prefix, volume))
+}
+
+/// Deletes the volumes without a name that removed containers have left under these prefixes.
+pub async fn remove_unnamed(
+    api: &ApiClient,
+    tenant: Option<&str>,
+    prefixes: &[String],
+    out: Out,
+) -> Result<(), CliError> {
+    let VolumeList { volumes, unreachable, .. } = list(api, tenant, out).await?;
+    let is_theirs =
+        |name: &&str| unnamed_prefix_of(name).is_some_and(|prefix| prefixes.iter().any(|its| its == prefix));
+    let names = BTreeSet::from_iter(volumes.iter().chain(&unreachable).map(|one| one.name.as_str()).filter(is_theirs));
+    for name in names {
+        remove(api, tenant, name).await?;
+    }
+    Ok(())
 }
 
 /// Frees the name of a volume. Its site keeps the files under another.

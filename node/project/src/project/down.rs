@@ -1,7 +1,10 @@
 //! Removes a project's containers, and those of its volumes that are to go with them.
 
-use godwit_api::view::{ChangeOutcome, ContainerView, ProjectChange, SpecView, VolumeList};
-use godwit_options::is_unnamed_of;
+use std::collections::BTreeSet;
+
+use godwit_api::view::{ChangeOutcome, ContainerView, ProjectChange, SpecView, VolumeList, VolumeView};
+use godwit_protocol::bounded::Text;
+use godwit_protocol::fleet::Slot;
 
 use super::containers::{joiners_first, remove, spec_of, tenants_containers};
 use super::unreachable::{is_silence, no_answer, silent_owners};
@@ -74,12 +77,21 @@ pub async fn down(
             named.extend(members.map(|one| one.name.clone()));
         }
     }
-    // One that was set aside has a further suffix, and stays.
-    let is_anonymous =
-        |name: &str, prefix: &str| is_unnamed_of(prefix, name) && name[prefix.len()..].matches('.').count() == 1;
-    let is_due = |name: &String| {
-        prefixes.iter().any(|prefix| is_anonymous(name, prefix)) || with_volumes && named.contains(name)
+    let is_unnamed = |volume: &VolumeView| {
+        volumes::unnamed_prefix_of(&volume.name).is_some_and(|prefix| {
+            prefixes.iter().any(|its| its == prefix)
+                || project.container_names.iter().any(|service| is_member_of(service, prefix, &volume.site_name))
+        })
     };
+    let unnamed =
+        BTreeSet::from_iter(all.iter().chain(&unreachable).filter(|one| is_unnamed(one)).map(|one| &one.name));
+    let is_due = |name: &String| with_volumes && (named.contains(name) || unnamed.contains(name));
+    if !with_volumes && !unnamed.is_empty() {
+        let names = Vec::from_iter(unnamed.iter().map(|name| name.as_str())).join(", ");
+        eprintln!(
+            "note: the volumes without a name stay for the next `apply`, and `down --volumes` deletes them: {names}"
+        );
+    }
 
     for away in unreachable.iter().filter(|one| is_due(&one.name)) {
         let (reason, remedy) = away.absence();
@@ -100,6 +112,13 @@ pub async fn down(
         out.remark(&format!("the project `{}` has no containers", project.name));
     }
     Ok(Report { changes, failure })
+}
+
+/// Whether a name is that of a service's container, of one of its replicas, or of its member at this site.
+fn is_member_of(service: &str, name: &str, site: &str) -> bool {
+    let replica = name.rsplit_once('-').and_then(|(_, number)| number.parse().ok()).map(Slot::Replica);
+    name == service
+        || replica.into_iter().chain([Slot::Site(Text::clipped(site))]).any(|slot| slot.name(service) == name)
 }
 
 fn left_over(container: &ContainerView, outcome: ChangeOutcome, reason: String) -> ProjectChange {

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use clap::Args;
 use godwit_api::view::{
-    BackupStatus, ContainerView, EndCause, FleetView, MemoryLossView, ProtectionView, TakeoverView,
+    BackupStatus, ContainerView, EndCause, FleetView, MemoryLossView, ProtectionView, SpecView, TakeoverView,
 };
 use godwit_project::client::containers::note_removal;
-use godwit_project::client::{ApiClient, fleets};
+use godwit_project::client::{ApiClient, fleets, volumes};
 use godwit_project::deployment::ports;
 use godwit_project::terminal::error::CliError;
 use godwit_project::terminal::output::Out;
@@ -242,6 +242,9 @@ pub struct RmArgs {
     /// Remove a container even if it is running
     #[arg(long, short)]
     pub force: bool,
+    /// Also delete its volumes without a name, which are otherwise kept. Named volumes always stay
+    #[arg(long, short)]
+    pub volumes: bool,
 }
 
 /// `godwit rm`.
@@ -250,6 +253,7 @@ pub async fn remove(api: &ApiClient, args: &RmArgs, out: Out) -> Result<(), CliE
     for container in &args.containers {
         let fleet = fleets::named(api, container).await;
         let ending = ending_with(api, container, fleet.as_ref().ok().and_then(Option::as_ref)).await;
+        let prefixes = if args.volumes { unnamed_prefixes(api, &ending).await? } else { Vec::new() };
         let answer = match fleet {
             Ok(Some(fleet)) => fleets::remove(api, &fleet, args.force, out).await,
             Ok(None) => {
@@ -259,10 +263,25 @@ pub async fn remove(api: &ApiClient, args: &RmArgs, out: Out) -> Result<(), CliE
         };
         if failures.check(container, answer)?.is_some() {
             ending.iter().for_each(note_removal);
+            match ending.first().filter(|_| args.volumes) {
+                Some(first) => volumes::remove_unnamed(api, first.tenant.as_deref(), &prefixes, out).await?,
+                None if args.volumes => out.remark(&format!("note: {container} has no volumes that end with it")),
+                None => {}
+            }
             done(out, container, "removed")?;
         }
     }
     failures.finish()
+}
+
+/// The prefixes under which these containers leave their volumes without a name.
+async fn unnamed_prefixes(api: &ApiClient, containers: &[ContainerView]) -> Result<Vec<String>, CliError> {
+    let mut prefixes = Vec::new();
+    for one in containers {
+        let spec: SpecView = api.get(&["v1", "containers", &one.container.to_string(), "spec"], &[]).await?;
+        prefixes.push(spec.options.unnamed_prefix(&one.name, one.container));
+    }
+    Ok(prefixes)
 }
 
 /// The containers that a removal ends for good. A fleet creates a single removed member again.

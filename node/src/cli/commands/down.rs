@@ -17,7 +17,7 @@ pub struct DownArgs {
     /// The project
     #[command(flatten)]
     pub project: ProjectArgs,
-    /// Also delete the project's named volumes, with their data
+    /// Also delete the project's volumes, named or not, with their data
     #[arg(long, short)]
     pub volumes: bool,
 }

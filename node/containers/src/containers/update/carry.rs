@@ -6,9 +6,10 @@ use std::path::{Path, PathBuf};
 use godwit_protocol::Hash;
 use godwit_protocol::volume::renamed_volume;
 
+use crate::containers::kept_volumes::with_lasting_volumes;
 use crate::engine::Container;
 use crate::tree_move::rename_synced;
-use crate::{Deploy, ErrorKind};
+use crate::{Deploy, ErrorKind, Spec};
 
 /// The identity of a volume across revisions: its name, or else its mount point.
 fn identity<'a>(deploy: &'a Deploy, at: &'a str) -> &'a str {
@@ -38,12 +39,10 @@ pub(super) fn is_repair(old: &Deploy, new: &Deploy) -> bool {
 
 /// A container with only the volumes that the other lacks, all of which outlive it.
 pub(super) fn with_own_volumes(one: &Container, other: &Container, scope: Hash) -> Result<Container, ErrorKind> {
-    let (common, mut own, mut spec) = (common_volumes(one, other)?, one.clone(), one.spec()?);
+    let (common, mut own) = (common_volumes(one, other)?, one.clone());
     own.volumes.retain(|(_, directory)| common.iter().all(|(its, _)| its != directory));
-    let deploy = &mut spec.deploy;
-    deploy.volume_scope.get_or_insert(scope);
-    deploy.options.volume_prefix = Some(deploy.options.unnamed_prefix(&deploy.name, deploy.container));
-    Ok(Container { spec: Some(spec.to_json()?), ..own })
+    let spec = one.spec()?;
+    Ok(Container { spec: Some(Spec { deploy: with_lasting_volumes(spec.deploy, scope), ..spec }.to_json()?), ..own })
 }
 
 /// Moves back the volumes that have moved. Idempotent, and replaces no directory that has content.

@@ -77,13 +77,30 @@ impl DockerRuntime {
         !self.shelter.select(|record| record.image == Some(image) && !record.is_removed).is_empty()
     }
 
-    /// Deletes the partial copies, and those that no container needs. While a copy is written, its task does that afterwards.
+    /// Whether the disk has run short, so that it needs the room of the copies.
+    fn lacks_room(&self) -> bool {
+        free_bytes(&self.shelter.images()).is_ok_and(|free| free < HEADROOM_BYTES / 2)
+    }
+
+    /// Begins to delete the copies if the disk has run short.
+    pub(super) fn yield_room(&self) {
+        if self.lacks_room() && list_dir(&self.shelter.images()).is_ok_and(|copies| !copies.is_empty()) {
+            let engine = self.clone();
+            tokio::spawn(async move { engine.collect_image_copies().await });
+        }
+    }
+
+    /// Deletes the partial copies, those that no container needs, and on a short disk those of images that Docker has.
+    /// While a copy is written, its task does that afterwards.
     pub(super) async fn collect_image_copies(&self) {
         let Ok(_alone) = self.copies.writing.try_lock() else { return };
         self.copies.begun.lock().retain(|image, _| self.is_image_used(*image));
         let image_of = |path: &PathBuf| path.file_name()?.to_str()?.parse::<ImageId>().ok();
         let mut unused = list_dir(&self.shelter.images()).unwrap_or_default();
-        unused.retain(|path| !image_of(path).is_some_and(|image| self.is_image_used(image)));
+        let lacks_room = self.lacks_room();
+        let needs_copy = |record: &Record| !(record.is_removed || lacks_room && self.shelter.is_in_docker(&record.id));
+        let needed = self.shelter.select(needs_copy);
+        unused.retain(|path| !image_of(path).is_some_and(|image| needed.iter().any(|one| one.image == Some(image))));
         // A copy loses its name before its first file.
         let remove = |path: &PathBuf| {
             let nameless = path.with_extension("removed");

@@ -112,6 +112,7 @@ impl DockerRuntime {
             self.copy_image_of(record);
         }
 
+        self.yield_room();
         let lacks_network = !records.is_empty() && !BridgePorts::has_bridge();
         let is_due = |record: &Record| {
             (record.is_removed || !record.is_aside)
@@ -202,6 +203,9 @@ impl DockerRuntime {
         match self.ask(&record.id).await {
             Err(ErrorKind::Absent) => {}
             present => return present.map(drop),
+        }
+        if self.shelter.forget_if_wiped(key) {
+            return Ok(());
         }
         if !self.has_files(&record) {
             let why = "its files were on a mount of their own in Docker's data directory, and are gone: remove it with \

@@ -211,7 +211,7 @@ impl DockerRuntime {
         for (_, name) in record.volumes.iter().filter(|(_, name)| !group::is_shared(name)) {
             self.delete_volume(name).await?;
         }
-        self.in_shelter(turn, move |shelter| shelter.delete(&record.key)).await?;
+        self.in_shelter(turn, move |shelter| shelter.delete(&record.key)).await.map(drop)?;
         self.collect_image_copies().await;
         Ok(())
     }

@@ -213,6 +213,12 @@ impl Shelter {
         Ok(())
     }
 
+    /// Forgets a container whose record and layer are gone, as with all of Docker's data directory. Returns whether they are.
+    pub fn forget_if_wiped(&self, key: &str) -> bool {
+        let is_wiped = !self.dir(key).exists() && self.upper(key).is_none();
+        is_wiped && self.records.lock().remove(key).is_some()
+    }
+
     pub fn delete_volume(&self, name: &str) -> Result<(), ErrorKind> {
         delete(&self.root.join("volumes").join(name))
     }

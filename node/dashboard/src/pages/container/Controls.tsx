@@ -62,7 +62,7 @@ export function Controls({ container }: { container: View }) {
         </DialogButton>
       )}
       <DialogButton label="Remove" title={`Remove ${name}?`} danger action={remove}>
-        <p>The container is stopped and deleted with its files. Only its named volumes stay. This cannot be undone.</p>
+        <p>The container is stopped and deleted with its files. Only its volumes stay. This cannot be undone.</p>
       </DialogButton>
     </>
   );

@@ -52,7 +52,7 @@ export function Controls({ project, fleets }: { project: Schemas["ProjectView"];
       ))}
       <DialogButton label="Remove" title={`Remove ${name}?`} danger action={remove}>
         <p>
-          This stops and deletes {plural(containers.length, "container")}. The named volumes stay until you delete them
+          This stops and deletes {plural(containers.length, "container")}. Their volumes stay until you delete them
           under Volumes.
         </p>
       </DialogButton>
