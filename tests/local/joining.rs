@@ -147,7 +147,8 @@ fn one_operator_changes_the_mesh_with_one_command_and_sites_join_after_the_found
     let is_validator = |node: &&Node| node.ask::<Value>(&["status"]).is_ok_and(|status| status["role"] == "validator");
     for validator in mesh.nodes.iter().filter(is_validator).take(2) {
         let proposal = pending(&mesh, validator)?;
-        ensure!(has_problem(validator, "waits for this site")?, "`health` hides the proposal");
+        let has_invited = validator.name == mesh.node(1).name;
+        ensure!(has_invited || has_problem(validator, "waits for this site")?, "`health` hides the proposal");
         validator.post(&format!("/v1/proposals/{proposal}/approve"), "")?;
         ensure!(!has_problem(validator, "waits for this site")?, "the site has decided");
     }

@@ -79,7 +79,8 @@ Examples:
   godwit health
   godwit health --json | jq -r '.problems[].problem'
 
-Exits with 1 if the site has a problem.";
+Exits with 1 if the site has a problem. That includes a failed container or a dead site of its operator, and a proposal
+that waits for this site. For a liveness probe use `GET /v1/live`.";
 
 /// `godwit health`.
 pub async fn health(api: &ApiClient, out: Out) -> Result<(), CliError> {
