@@ -24,6 +24,19 @@ while children < 150:
 print('unbounded after', children, flush=True)
 time.sleep(3600)";
 
+/// The name of an image that only the operator has.
+const PRIVATE: &str = "localhost:5000/team/counter:1";
+
+/// A registry without logins, beside that of [`crate::options::REGISTRY`]. Its `app:1` and `app:2` are two images.
+const PUBLIC_REGISTRY: &str = r#"
+printf '[[registry]]\nlocation = "localhost:5001"\ninsecure = true\n' >>/etc/containers/registries.conf
+printf 'version: 0.1\nstorage: {filesystem: {rootdirectory: /tmp/public}}\nhttp: {addr: "localhost:5001"}\n' >/tmp/public.yml
+setsid docker-registry serve /tmp/public.yml </dev/null >/tmp/public.log 2>&1 &
+for tag in 1 2; do
+  skopeo copy --retry-times 9 docker-archive:/tmp/app$tag.tar docker://localhost:5001/app:$tag
+done
+echo secret | docker login --username team --password-stdin localhost:5000"#;
+
 fn settings() -> Settings {
     Settings::usual().with("api_listen", "127.0.0.1:4180")
 }
@@ -78,7 +91,7 @@ fn reconfigure(mesh: &Mesh, node: &Node, settings: &[&str]) -> Result<()> {
 
 #[test]
 fn privileges_are_for_a_sites_own_admins_until_a_setting_grants_them() -> Result<()> {
-    let mesh = Mesh::joined_in_lab(&[], &[settings(), settings()])?;
+    let mesh = Mesh::joined_in_lab(&[], &[settings().with("shared_images", IMAGE), settings()])?;
     let (home, mut found) = (mesh.node(1), Findings::default());
     workload::load_image(home.site())?;
     let admin = |line: &str| home.say(&words(line));
@@ -89,6 +102,8 @@ fn privileges_are_for_a_sites_own_admins_until_a_setting_grants_them() -> Result
     admin(&deploy("--name strong --cap-add SYS_NICE --env PASSWORD=hush-4711"))?;
     found.refused("API", dora(&deploy("--cap-add ALL")), "`deployer_capabilities`");
     found.refused("tenant", acme(&deploy("--ulimit rtprio=99")), "`guest_privileges`");
+    home.site().shell(&format!("docker tag {IMAGE} {PRIVATE}"))?;
+    found.refused("image", acme(&format!("deploy --memory 64m {PRIVATE}")), "`shared_images`");
     found.refused("command", admin(&deploy("--site s2 --cap-add SYS_NICE")), "`admins_from`");
     found.refused("exec", dora(exec), "`deployer_capabilities`");
     home.put("/tmp/passphrase", b"correct horse")?;
@@ -117,6 +132,65 @@ fn privileges_are_for_a_sites_own_admins_until_a_setting_grants_them() -> Result
     found.refused("remote exec", dora(exec), "`deployer_capabilities`");
     found.has("specification", &admin("inspect strong")?, "hush-4711");
     found.end()
+}
+
+#[test]
+fn a_tenant_runs_public_images_and_none_that_needs_the_operators_login() -> Result<()> {
+    let mesh = Mesh::joined_in_lab(&[], &[settings(), settings().with("engine", "runc")])?;
+    let (home, mut found) = (mesh.node(1), Findings::default());
+    home.site().lab().add(&["skopeo", "docker-registry", "apache2-utils"])?;
+    for node in &mesh.nodes {
+        crate::cleanup::copy_workload(node)?;
+        ["app1", "app2"].iter().try_for_each(|name| crate::cleanup::make_image(node, name, 1, ""))?;
+        let (image, script) = (std::fs::File::open(workload::build()?.0)?, crate::options::REGISTRY);
+        run(node.site().command("sh").args(["-euc", &format!("{script}{PUBLIC_REGISTRY}")]).stdin(image))?;
+    }
+    home.say(&words("tenant add acme"))?;
+    let acme = deployer(home, Some("acme"))?;
+    // The home has no image of these names while it deploys at the other site.
+    for site in ["s2", "s1"] {
+        let line = |name: &str, image: &str| format!("deploy --site {site} --name {name}-{site} --memory 64m {image}");
+        found.refused("the login", acme(&line("absent", PRIVATE)), "`shared_images`");
+        acme(&line("pulled", "localhost:5001/app:1"))?;
+        home.say(&words(&line("public", "localhost:5001/app:2")))?;
+        acme(&line("present", "localhost:5001/app:2"))?;
+
+        home.say(&words(&line("private", PRIVATE)))?;
+        let update = format!("update pulled-{site} --image {PRIVATE}");
+        for command in [
+            line("taken", PRIVATE),
+            line("fleet", &format!("--replicas 1 {PRIVATE}")).replace("--site ", "--sites "),
+            update,
+        ] {
+            found.refused(&command, acme(&command), "`shared_images`");
+        }
+    }
+    // A container that an admin has deployed for the tenant keeps its image, and moves with it.
+    home.say(&words(&format!("deploy --name given --tenant acme --memory 64m {PRIVATE}")))?;
+    acme("update given -e A=b")?;
+    mesh.moves("given", "s1", "s2")?;
+    found.end()
+}
+
+#[test]
+fn another_operator_gets_no_image_by_naming_its_id() -> Result<()> {
+    let lab = Lab::up(2, &[])?;
+    let mut mesh = Mesh::up(Node::in_lab(&lab.site(1)), &settings())?;
+    mesh.join(Node::in_lab(&lab.site(2)), &["--independent"], &settings())?;
+    mesh.hosts(1, 2).and_then(|()| mesh.hosts(2, 1))?;
+    let (ours, theirs) = (mesh.node(1), mesh.node(2));
+    mesh.nodes.iter().try_for_each(|node| workload::load_image(node.site()))?;
+    // The fleet's record has the id, and its site has lost the image before ours may run it.
+    theirs.say(&words(&deploy("--name lent --replicas 1 --no-wait --require zone=here")))?;
+    theirs.site().shell(&format!("docker rmi {IMAGE}"))?;
+    reconfigure(&mesh, ours, &["labels=zone=here"])?;
+    mesh.until("our site refuses the fleet", LONG, |_| {
+        let fleet = theirs.say(&words("fleets lent"))?;
+        ensure!(fleet.contains("cannot get the image"), "{fleet}");
+        Ok(())
+    })?;
+    ensure!(ours.site().shell("docker ps -q")?.trim().is_empty(), "the other operator runs our image");
+    Ok(())
 }
 
 #[test]
@@ -156,7 +230,10 @@ fn another_operator_gets_no_image_by_a_service_and_no_deployment_by_a_volume() -
     workload::load_image(ours.site())?;
 
     ours.say(&words(&deploy("--name db -v data:/data")))?;
+    workload::load_image(theirs.site())?;
     mesh.moves_and_settles("db", "s1", "s2")?;
+    let findings = theirs.site().shell(&format!("cat {}/guest-images.json || true", theirs.data()))?;
+    found.has("an image that the host has too", &findings, "shown");
     ours.say(&words("rm --force db"))?;
     found.refused("volume", ours.say(&words(&deploy("--name db -v data:/data"))), "is claimed by s2");
 

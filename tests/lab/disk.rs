@@ -24,7 +24,7 @@ fn mesh_with(settings: Settings) -> Result<Mesh> {
     let lab = Lab::up(2, &["--disk", "1G"])?;
     let nodes: Vec<Node> = (1..=2).map(|number| Node::in_lab(&lab.site(number))).collect();
     nodes[1].run_with(vec!["--set".to_owned(), "engine=runc".to_owned()]);
-    let mesh = Mesh::found(nodes, &settings.with("api_listen", "127.0.0.1:4180"))?;
+    let mesh = Mesh::found(nodes, &settings.with("api_listen", "127.0.0.1:4180").with("shared_images", "tools*"))?;
     for node in &mesh.nodes {
         node.say(&["load", &make_image(node, "tools", 0)?])?;
     }

@@ -18,7 +18,8 @@ services:
 ";
 
 fn site() -> Result<Mesh> {
-    let mesh = Mesh::joined_in_lab(&[], &[Settings::default().with("api_listen", "127.0.0.1:4180")])?;
+    let settings = Settings::default().with("api_listen", "127.0.0.1:4180").with("shared_images", "shell");
+    let mesh = Mesh::joined_in_lab(&[], &[settings])?;
     mesh.node(1).site().shell(MAKE_IMAGE)?;
     Ok(mesh)
 }

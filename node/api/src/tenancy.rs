@@ -64,7 +64,13 @@ impl Tenancy {
         let RevisionDraft { deploy, image, .. } = draft;
         self.confine_fields(deploy).await?;
         if !matches!(image, ImageWish::Present | ImageWish::OfRevision(_)) {
-            self.confine_image(deploy).await?;
+            match self.confine_image(deploy).await {
+                // The container keeps the image that it has, and gets no newer one of that name.
+                Err(ApiProblem { kind: Kind::Forbidden, .. }) if *image == ImageWish::Refreshed => {
+                    *image = ImageWish::Present;
+                }
+                confined => confined?,
+            }
         }
         if *image == ImageWish::Pulled && self.caller.tenant.is_some() {
             return Err(ApiProblem::new(
@@ -107,7 +113,7 @@ impl Tenancy {
         Ok(())
     }
 
-    /// Confines the image of a deployment by a tenant's user to the tenant's uploads and to shared names.
+    /// Confines the image of a deployment by a tenant's user to the tenant's uploads, and to public and shared images.
     async fn confine_image(&self, deploy: &mut Deploy) -> Result<(), ApiProblem> {
         if self.caller.tenant.is_some() {
             let image = self.site.images.resolve(self.caller.clone(), deploy.image.to_string());

@@ -267,6 +267,8 @@ impl ImageOps for LazyRuntime {
     delegate! {
         image_present(image: ImageId) -> bool;
         obtain_image(reference: String) -> ImageId;
+        obtain_anonymously(reference: String) -> ImageId;
+        is_public(reference: String, image: ImageId) -> bool;
         images() -> Vec<Layered>;
         named_images() -> Vec<NamedImage>;
         save_image(image: ImageId, dir: PathBuf) -> ();

@@ -145,6 +145,17 @@ pub trait ImageOps: Send + Sync + Debug {
         Box::pin(std::future::ready(Err(Error { operation: "pull an image", container: None, cause })))
     }
 
+    /// As [`Self::obtain_image`], without the host's logins.
+    fn obtain_anonymously(&self, reference: String) -> Answer<'_, ImageId> {
+        let cause = ErrorKind::Unsupported(format!("this runtime cannot pull {reference}"));
+        Box::pin(std::future::ready(Err(Error { operation: "pull an image", container: None, cause })))
+    }
+
+    /// Whether a registry gives this very image without a login. `reference` is a name that it has here.
+    fn is_public(&self, _reference: String, _image: ImageId) -> Answer<'_, bool> {
+        Box::pin(std::future::ready(Ok(false)))
+    }
+
     /// All of the engine's images, intermediate ones included.
     fn images(&self) -> Answer<'_, Vec<Layered>>;
 

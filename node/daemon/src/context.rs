@@ -1,5 +1,7 @@
 //! The identity, settings and handles that all parts of a running site share, on any thread.
 
+mod guest_images;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -26,6 +28,7 @@ use godwit_protocol::sleep::Phase;
 use godwit_protocol::version::CONSTRAINT_RULES;
 use godwit_protocol::volume::VolumeId;
 use godwit_protocol::{ContainerId, Hash, OperatorId, Signed, SiteId, Time, Verified};
+pub(super) use guest_images::{GuestImages, OwedProof};
 use parking_lot::Mutex;
 use tokio::sync::{broadcast, watch};
 use tokio_util::sync::CancellationToken;
@@ -57,6 +60,7 @@ pub(super) struct SiteContext {
     pub runtime: Arc<LazyRuntime>,
     pub gate: Gate,
     pub inherited: Inherited,
+    pub guest_images: Arc<GuestImages>,
     /// The repairs and the patches of CRIU that this site has.
     pub terms: godwit_checkpoint::inventory::Terms,
     /// Changes whenever a member connects or disconnects.

@@ -33,6 +33,9 @@ pub const DRAINED: &str = "drained";
 /// The deadline of the site's drain. It is in the run directory, so a boot ends it.
 pub const DRAIN_PLAN: &str = "drain.json";
 
+/// The images that are known to be public, and those that other operators have shown to have.
+pub const GUEST_IMAGES: &str = "guest-images.json";
+
 /// The report of the last drain with a deadline.
 pub const DRAIN_REPORT: &str = "last-drain.json";
 

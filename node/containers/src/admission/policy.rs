@@ -15,6 +15,7 @@ use godwit_protocol::device::DeviceNeeds;
 use godwit_protocol::{Bytes, MilliCpu, SiteId};
 use serde::{Deserialize, Serialize};
 
+use crate::image::full_name;
 use crate::network::lan::AddressRange;
 
 /// The highest limits that allow neither real-time scheduling nor a negative nice value.
@@ -451,20 +452,32 @@ impl Policy {
         }
     }
 
-    /// Whether another operator's service may run an image. No pattern covers a tenant's upload, or an id, by which an engine
-    /// finds any image that it has.
+    /// Whether the setting `shared_images` lets every guest run the image of this name.
+    pub fn shares(&self, reference: &str) -> bool {
+        self.shared_images.iter().any(|pattern| match pattern.strip_suffix('*') {
+            Some(prefix) => is_registry_name(reference) && reference.starts_with(prefix),
+            None => full_name(reference) == full_name(pattern),
+        })
+    }
+
+    /// Whether another operator's service may run an image.
     fn lends(&self, ServiceImage { reference, has_login }: &ServiceImage) -> bool {
-        // Docker takes the reference as part of a URL, in which `..` or `%2e` would name another image.
-        let is_plain = reference.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-/:@".contains(&byte))
-            && reference.split('/').all(|part| part.starts_with(|first: char| first.is_ascii_alphanumeric()));
-        let is_id = reference.starts_with("sha256:") || reference.bytes().all(|byte| byte.is_ascii_hexdigit());
-        let is_shared = is_plain && !is_id && !reference.to_lowercase().contains("tenants.invalid/");
+        let is_shared = is_registry_name(reference);
         self.guest_service_images.iter().any(|pattern| match pattern.strip_suffix('*') {
             Some("") => is_shared && !has_login,
             Some(prefix) => is_shared && reference.starts_with(prefix),
             None => reference == pattern,
         })
     }
+}
+
+/// Whether a prefix can cover a reference. None covers a tenant's upload, or an id, by which an engine finds any image that it has.
+fn is_registry_name(reference: &str) -> bool {
+    // Docker takes the reference as part of a URL, in which `..` or `%2e` would name another image.
+    let is_plain = reference.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-/:@".contains(&byte))
+        && reference.split('/').all(|part| part.starts_with(|first: char| first.is_ascii_alphanumeric()));
+    let is_id = reference.starts_with("sha256:") || reference.bytes().all(|byte| byte.is_ascii_hexdigit());
+    is_plain && !is_id && !reference.to_lowercase().contains("tenants.invalid/")
 }
 
 fn check_pinned(request: &Request, demands: Demands) -> Result<(), Refusal> {

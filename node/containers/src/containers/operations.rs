@@ -169,6 +169,19 @@ impl<E: Engine> ImageOps for Containers<E> {
         Box::pin(within("pull an image", None, TRANSFER, async move { self.pull_noted(&reference).await }))
     }
 
+    fn obtain_anonymously(&self, reference: String) -> Answer<'_, ImageId> {
+        Box::pin(within("pull an image", None, TRANSFER, async move {
+            match self.touch_named(&reference).await? {
+                Some(image) => Ok(image),
+                None => self.note_pull(&reference, || self.engine.pull_anonymously(&reference)).await,
+            }
+        }))
+    }
+
+    fn is_public(&self, reference: String, image: ImageId) -> Answer<'_, bool> {
+        Box::pin(within("ask a registry", None, QUICK, async move { self.engine.is_public(&reference, image).await }))
+    }
+
     fn image_present(&self, image: ImageId) -> Answer<'_, bool> {
         Box::pin(within("look for an image", None, QUICK, self.touch_image(image)))
     }

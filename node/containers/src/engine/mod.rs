@@ -90,6 +90,16 @@ pub trait Engine: Clone + Send + Sync + 'static {
         std::future::ready(Err(no_updates()))
     }
 
+    /// As [`Self::pull_image`], without the host's logins.
+    fn pull_anonymously(&self, _reference: &str) -> impl Future<Output = Result<ImageId, ErrorKind>> + Send {
+        std::future::ready(Err(no_updates()))
+    }
+
+    /// Whether a registry gives this very image without a login. `reference` is a name that it has here.
+    fn is_public(&self, _reference: &str, _image: ImageId) -> impl Future<Output = Result<bool, ErrorKind>> + Send {
+        std::future::ready(Ok(false))
+    }
+
     /// Hides a stopped container from [`Self::ids`], so that its next revision can be created; or undoes that.
     fn set_aside(&self, _found: &Container, _is_aside: bool) -> impl Future<Output = Result<(), ErrorKind>> + Send {
         std::future::ready(Err(no_updates()))

@@ -176,6 +176,11 @@ impl Admission {
         request.and_then(|request| self.gate.policy().admit(&request, Demands::default())).is_ok()
     }
 
+    /// Whether the asker on a way is confined to one of this operator's tenants.
+    pub fn is_tenants(&self, way: &Way) -> bool {
+        self.request(way).is_ok_and(|request| request.asker == Asker::Tenant)
+    }
+
     /// Admits the specification of a registered container.
     /// `source` is the site that has written the checkpoint, if one comes with it.
     pub fn admit(

@@ -27,7 +27,8 @@ use tokio::sync::mpsc;
 use super::Commands;
 use crate::admission::{Principal, Way};
 use crate::constraints;
-use crate::disk::GuestDisk;
+use crate::context::OwedProof;
+use crate::disk::{Account, GuestDisk};
 use crate::failover::protection_for;
 use crate::lifecycle::admission::{admit_deploy, check_rules, check_site, check_spec};
 use crate::lifecycle::{Origin, group};
@@ -41,7 +42,7 @@ impl Commands {
         let site = self.first_site(&mut deploy).await?;
         let (subject, name) = (deploy.image.to_string(), self.context.name_of(&site));
         let _images = self.context.runtime.image_book.hold_arrivals();
-        let own = if site == self.context.me { None } else { self.own_image(subject.clone()).await };
+        let own = if site == self.context.me { None } else { self.own_image_for(&caller, subject.clone()).await };
         let operation = Operation::Deploy { deploy: Box::new(deploy), image: own.map(|id| (id, Text::clipped(ARCH))) };
         let container: ContainerId = self.ask_with_image(Target::Site(site), &caller, operation, own, &subject).await?;
         // The loop may still be applying the block, and publishes its snapshot before it runs this closure.
@@ -91,6 +92,7 @@ impl Commands {
             check_rules(core, &request).map(|()| site)
         };
         let site = self.event_loop.core(check).await??;
+        let must_be_public = caller.tenant.is_some() && self.must_be_public(deploy.image.as_str());
         // The deployment and its image are confined to the caller's tenant already.
         let caller = Caller { tenant: None, ..caller };
         let image = deploy.image.to_string();
@@ -106,6 +108,16 @@ impl Commands {
         }
         if !needs_image {
             return Ok(());
+        }
+        if must_be_public {
+            // The question below names no tenant, and so is answered with the site's logins. The deployment sends the image along.
+            let (image, disk) = (deploy.image.as_str(), self.context.disk.guest(Account::unused_pulls()));
+            let has_engine = self.context.runtime.image_named(image.to_owned()).await.is_ok();
+            return if has_engine {
+                self.context.guest_images.obtain_public(image, disk.as_ref()).await
+            } else {
+                Ok(())
+            };
         }
         self.remote
             .ask::<serde_json::Value>(Target::Site(site), &caller, Operation::Resolve(deploy.image))
@@ -211,13 +223,16 @@ impl Commands {
         self.context.admission().check_new(&way, &deploy)?;
         let deploy = self.fit_to_host(deploy).await?;
         let _images = self.context.runtime.image_book.hold_arrivals();
-        if let Some(image) = image {
+        if image.is_some() || deploy.tenant.is_some() {
             let (request, way) = (deploy.clone(), way.clone());
             self.event_loop.core(move |core| admit_deploy(core, &request, &way)).await??;
-            let guest = self.context.disk.guest_at(Some(&self.context.home(deploy.tenant.clone())));
-            GuestDisk::receive(guest.as_ref(), image, self.fetch_image(image, sender, nonce, out)).await?;
+        }
+        let guest = self.context.disk.guest_at(Some(&self.context.home(deploy.tenant.clone())));
+        if let Some(image) = image {
+            GuestDisk::receive(guest.as_ref(), image, self.fetch_image(image, None, sender, nonce, out)).await?;
         } else {
             self.check_pull_policy(&deploy).await?;
+            self.obtain_for_tenant(&deploy, &way, guest.as_ref()).await?;
         }
         self.lifecycle.deploy(deploy, way, image.map_or(Origin::Named, Origin::Image), Attributes::default()).await
     }
@@ -225,11 +240,12 @@ impl Commands {
     pub async fn fetch_image(
         &self,
         image: ImageId,
+        owed: Option<&OwedProof>,
         sender: SiteId,
         nonce: Hash,
         out: &mpsc::Sender<Frame>,
     ) -> Result<(), ApiProblem> {
-        if self.context.runtime.image_present(image).await.map_err(engine)? {
+        if owed.is_none() && self.context.runtime.image_present(image).await.map_err(engine)? {
             return Ok(());
         }
         let (transfer, mut notices) = (self.images.transfer(nonce), self.context.notices.subscribe());
@@ -247,7 +263,7 @@ impl Commands {
             }
         };
         tokio::select! {
-            received = transfer.receive(image, sender) => received,
+            received = transfer.receive(image, sender, owed) => received,
             stopped = report => stopped,
         }
     }

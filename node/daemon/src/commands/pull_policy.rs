@@ -1,15 +1,20 @@
-//! The site's part of Compose's `pull_policy`: it pulls an image again, or not at all.
+//! The site's part of Compose's `pull_policy`: it pulls an image again, or not at all. A tenant's pulls use no login.
 
 use std::sync::Arc;
 
+use godwit_api::caller::Caller;
 use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::view::{Deploy, ImageView, PullImage};
 use godwit_containers::containers::UpdateOps;
 use godwit_containers::traits::LifecycleOps;
 use godwit_options::NEVER_PULL;
 use godwit_options::clock::now;
+use godwit_protocol::ImageId;
 
 use super::Commands;
+use crate::admission::Way;
+use crate::disk::GuestDisk;
+use crate::images::is_tenants_own;
 use crate::problem::engine;
 
 impl Commands {
@@ -29,6 +34,32 @@ impl Commands {
             })?,
         };
         Ok(ImageView { image, names: vec![name] })
+    }
+
+    /// Whether a tenant's user gets the image of this reference only if it is public.
+    pub(super) fn must_be_public(&self, reference: &str) -> bool {
+        !is_tenants_own(reference) && self.context.guest_images.must_be_public(reference)
+    }
+
+    /// As [`Self::own_image`], if the caller may run that image. A name may have passed to another image since its check.
+    pub async fn own_image_for(&self, caller: &Caller, reference: String) -> Option<ImageId> {
+        let must_be_public = caller.tenant.is_some() && self.must_be_public(&reference);
+        self.own_image(reference)
+            .await
+            .filter(|image| !must_be_public || self.context.guest_images.is_known_public(*image))
+    }
+
+    /// If a tenant's user names an image that is neither the tenant's nor shared, checks it, or pulls it without a login.
+    pub async fn obtain_for_tenant(
+        &self,
+        deploy: &Deploy,
+        way: &Way,
+        disk: Option<&GuestDisk>,
+    ) -> Result<(), ApiProblem> {
+        if self.context.admission().is_tenants(way) && self.must_be_public(deploy.image.as_str()) {
+            self.context.guest_images.obtain_public(deploy.image.as_str(), disk).await?;
+        }
+        Ok(())
     }
 
     /// Fails if a deployment forbids a pull, and this site lacks its image. An id is never pulled.

@@ -30,6 +30,15 @@ const AFTERMATH: (u32, Duration) = (120, Duration::from_secs(5));
 impl GuestDisk {
     /// Pulls an image unless the site has it. A caller that disconnects does not cancel the charge.
     pub async fn pull(&self, reference: String) -> Result<ImageId, ApiProblem> {
+        self.obtain(reference, false).await
+    }
+
+    /// As [`Self::pull`], without the host's logins.
+    pub async fn pull_anonymously(&self, reference: String) -> Result<ImageId, ApiProblem> {
+        self.obtain(reference, true).await
+    }
+
+    async fn obtain(&self, reference: String, is_anonymous: bool) -> Result<ImageId, ApiProblem> {
         if let Some(image) = self.keeper.parts.runtime.image_named(reference.clone()).await.map_err(engine)? {
             let checked = self
                 .keeper
@@ -51,17 +60,19 @@ impl GuestDisk {
         let this = self.clone();
         let pull = async move {
             let _turn = turn;
-            this.pull_absent(reference).await
+            this.pull_absent(reference, is_anonymous).await
         };
         tokio::spawn(pull).await.map_err(|_| stopping())?
     }
 
-    async fn pull_absent(&self, reference: String) -> Result<ImageId, ApiProblem> {
+    async fn pull_absent(&self, reference: String, is_anonymous: bool) -> Result<ImageId, ApiProblem> {
         self.admit(0).await?;
         let runtime = &self.keeper.parts.runtime;
         let present: Vec<_> = runtime.images().await.map_err(engine)?.iter().map(|known| known.image).collect();
+        let name = reference.clone();
+        let pull = if is_anonymous { runtime.obtain_anonymously(name) } else { runtime.obtain_image(name) };
         tokio::select! {
-            pulled = runtime.obtain_image(reference.clone()) => self.charge_pull(pulled.map_err(engine)?, &present).await,
+            pulled = pull => self.charge_pull(pulled.map_err(engine)?, &present).await,
             Err(refusal) = self.watch_arrival() => {
                 tokio::spawn(self.clone().charge_late_pull(reference, present));
                 Err(refusal)

@@ -216,7 +216,11 @@ fn could_leave(core: &LoopCore, id: &ContainerId) -> bool {
     let leader = state.leader(id);
     (core.site.is_movable(&leader) || core.site.leaves_as_files(&leader))
         && !state.must_stay(id)
-        && state.members().any(|member| member.site != me && state.is_eligible(&member.site))
+        && state.members().any(|member| {
+            member.site != me
+                && state.is_eligible(&member.site)
+                && core.site.named_only(&leader, &member.site).is_none()
+        })
 }
 
 /// Whether another site has a checkpoint from which it would take a container over.

@@ -190,10 +190,12 @@ impl Protector {
         };
         let images = self.event_loop.ask(note).await.ok().flatten().ok_or(io::ErrorKind::BrokenPipe)?;
         for (request, held) in (IMAGE_WANTED..).zip(&images) {
-            if self.lacks_image(held).await? {
+            let state = self.context.ledger.borrow().clone();
+            let owed = self.context.owed_proof(&state, state.home(&container).as_ref(), Some(&owner), held.image);
+            if owed.is_some() || self.lacks_image(held).await? {
                 stream.write_u8(request).await?;
                 let transfer = self.images.transfer(image_nonce(nonce, request));
-                transfer.receive(held.image, owner).await.map_err(io::Error::other)?;
+                transfer.receive(held.image, owner, owed.as_ref()).await.map_err(io::Error::other)?;
             }
             // Export the image before `READY` starts the owner's timeout. On failure, the readiness check retries and reports it.
             drop(self.hold_image(held).await);

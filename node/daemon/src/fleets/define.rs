@@ -356,14 +356,16 @@ impl Drafting {
             (ImageWish::Present, Some(kept)) => return Ok(kept),
             // A dry run that skips the image.
             (ImageWish::Present, None) => ImageId([0; 32]),
-            (ImageWish::Refreshed, Some(kept)) => match site.own_image(reference).await.filter(|_| kept.1 == ARCH) {
-                Some(own) => own,
-                None => return Ok(kept),
-            },
+            (ImageWish::Refreshed, Some(kept)) => {
+                match site.own_image_for(&self.tenancy.caller, reference).await.filter(|_| kept.1 == ARCH) {
+                    Some(own) => own,
+                    None => return Ok(kept),
+                }
+            }
             (ImageWish::Pulled, _) => site.context.runtime.pull_image(reference).await.map_err(engine)?,
             _ => {
                 let guest = site.context.disk.guest_at(Some(&site.context.home(draft.deploy.tenant.clone())));
-                match site.own_image(reference).await {
+                match site.own_image_for(&self.tenancy.caller, reference).await {
                     Some(own) => own,
                     None => site.pull_named(&draft.deploy, &self.way(), guest.as_ref()).await?,
                 }

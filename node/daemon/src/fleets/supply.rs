@@ -181,7 +181,9 @@ impl Commands {
         if spec.architecture != ARCH {
             return self.own_variant(fleet, image, &spec.deploy, (way, guest.as_ref())).await;
         }
-        if self.context.runtime.image_present(image).await.map_err(engine)? {
+        let state = self.context.ledger.borrow().clone();
+        let owed = self.context.owed_proof(&state, Some(&revision.home), None, image);
+        if owed.is_none() && self.context.runtime.image_present(image).await.map_err(engine)? {
             return Ok(image);
         }
         let mut problem = absent(&format!("the image {}", revision.release.image.reference));
@@ -194,7 +196,7 @@ impl Commands {
             };
             let transfer = self.images.transfer(session.nonce);
             tokio::select! {
-                received = GuestDisk::receive(guest.as_ref(), image, transfer.receive(image, site)) => match received {
+                received = GuestDisk::receive(guest.as_ref(), image, transfer.receive(image, site, owed.as_ref())) => match received {
                     Ok(()) => return Ok(image),
                     Err(failure) => problem = failure,
                 },

@@ -7,6 +7,7 @@ use godwit_protocol::{Hash, ImageId, OfferId, SiteId};
 
 use super::Tasks;
 use super::context::{Context, make};
+use crate::context::OwedProof;
 use crate::disk::ImageCache;
 
 /// A handle that starts image transfers for remote deployments.
@@ -51,8 +52,8 @@ impl ImageTransfer {
     }
 
     /// Pulls the layers that are missing, and loads the image into the engine.
-    pub async fn receive(&self, image: ImageId, from: SiteId) -> Result<(), ApiProblem> {
-        let received = self.context.obtain_image(self.id, image, from, Vec::new()).await;
+    pub async fn receive(&self, image: ImageId, from: SiteId, owed: Option<&OwedProof>) -> Result<(), ApiProblem> {
+        let received = self.context.obtain_image(self.id, image, from, Vec::new(), owed).await;
         received.map_err(|failure| ApiProblem::failed(&failure))
     }
 }

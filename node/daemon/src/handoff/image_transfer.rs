@@ -29,6 +29,7 @@ use tracing::warn;
 
 use super::context::{Context, Failure, remove};
 use super::image_store::{BROKEN_MAX, check, refused};
+use crate::context::OwedProof;
 use crate::disk::ImageCache;
 
 /// The most members that are asked for an image's layers. Asking more would gain little.
@@ -70,9 +71,28 @@ impl Context {
         Ok(())
     }
 
-    /// Pulls, verifies and loads the image, unless the engine has it already.
+    /// Gets the image unless the engine has it already. A source that owes a proof must send its configuration all the same.
     // H4, target
     pub(super) async fn obtain_image(
+        &self,
+        offer: OfferId,
+        image: ImageId,
+        source: SiteId,
+        members: Vec<SiteId>,
+        owed: Option<&OwedProof>,
+    ) -> Result<(), Failure> {
+        if let Some(owed) = owed {
+            tokio::select! {
+                pulled = self.pull_configuration(offer, image, source) => pulled?,
+                never = self.want_image(offer, source) => never,
+            };
+            owed.settle().await;
+        }
+        self.load_if_absent(offer, image, source, members).await
+    }
+
+    /// Pulls, verifies and loads the image, unless the engine has it already.
+    async fn load_if_absent(
         &self,
         offer: OfferId,
         image: ImageId,
@@ -115,18 +135,27 @@ impl Context {
         members: Vec<SiteId>,
         dir: &Path,
     ) -> Result<(BTreeSet<LayerId>, Manifest), Failure> {
-        let name = image.to_string();
-        let first = self.disk(offer, "image");
-        self.pull(self.part(offer, Part::Image, source, &first).only([name.clone()].into())).await?;
-        let layers = image::layers(image, &first).map_err(refused)?;
+        let layers = self.pull_configuration(offer, image, source).await?;
         let lacking = image::lacking(&layers, self.base_of(&layers).await?.as_slice());
-        let files = lacking.iter().map(ToString::to_string).chain([name]).collect();
+        let files = lacking.iter().map(ToString::to_string).chain([image.to_string()]).collect();
         let pull = self.part(offer, Part::Image, source, dir).only(files).with_help(members, layers);
         let pulled = match self.pull(pull.clone()).await {
             Err(Failure::Pull(PullError::DiskFull { .. })) if self.make_room().await => self.pull(pull).await?,
             pulled => pulled?,
         };
         Ok((lacking, pulled.manifest))
+    }
+
+    /// Pulls the image's configuration from the source alone, checks it against the id, and returns its layers.
+    async fn pull_configuration(
+        &self,
+        offer: OfferId,
+        image: ImageId,
+        source: SiteId,
+    ) -> Result<Vec<LayerId>, Failure> {
+        let dir = self.disk(offer, "image");
+        self.pull(self.part(offer, Part::Image, source, &dir).only([image.to_string()].into())).await?;
+        image::layers(image, &dir).map_err(refused)
     }
 
     /// The engine's image that shares the most of these layers. Looking it up keeps it from being collected during the transfer.

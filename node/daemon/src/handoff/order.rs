@@ -12,6 +12,7 @@ use godwit_protocol::{Bytes, ContainerId, Hash, ImageId, Millis, SiteId};
 
 use super::arrival::Arrival;
 use super::streams::Sending;
+use crate::context::OwedProof;
 use crate::disk::GuestDisk;
 
 /// A task with all that is needed to perform it.
@@ -117,6 +118,8 @@ pub(crate) struct Incoming {
     pub disk: Option<GuestDisk>,
     /// The refusal of a site whose disk is full.
     pub room: Result<(), godwit_api::error::ApiProblem>,
+    /// The proof that a guest's source owes for the image, or for the variant.
+    pub owed: Option<OwedProof>,
 }
 
 /// Runs before each task of a handoff, and may refuse the task.

@@ -70,7 +70,7 @@ impl Context {
         &self,
         offer: OfferId,
         preparation: &Preparation,
-        Incoming { arrival, variant, image_holders, disk, room }: &Incoming,
+        Incoming { arrival, variant, image_holders, disk, room, owed }: &Incoming,
         dir: &Path,
     ) -> Result<Option<Admitted>, Failure> {
         room.clone()?;
@@ -95,6 +95,9 @@ impl Context {
         let admitted = Spec::peek(dir, container).map(admit).transpose()?;
         match variant {
             Some(variant) => {
+                if let Some(owed) = owed {
+                    self.unless_ended(offer, owed.admit_variant(variant, disk.as_ref())).await??;
+                }
                 if let Some(guest) = disk
                     && !self.runtime.image_present(variant.id).await?
                 {
@@ -103,7 +106,8 @@ impl Context {
                 self.substitute_image(offer, container, variant, dir).await?;
             }
             None => {
-                let transfer = self.obtain_image(offer, image, preparation.source, image_holders.clone());
+                let transfer =
+                    self.obtain_image(offer, image, preparation.source, image_holders.clone(), owed.as_ref());
                 GuestDisk::receive(disk.as_ref(), image, transfer).await?;
             }
         }

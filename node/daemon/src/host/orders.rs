@@ -59,12 +59,19 @@ pub(super) fn of(core: &LoopCore, task: &Task, guard: Arc<dyn Guard>) -> Order {
 fn preparation(core: &LoopCore, task: &Task, source: SiteId, mode: Mode) -> Preparation {
     let (state, context) = (core.ledger.committed(), &core.context);
     let crosses = changes_architecture(core, task, &context.me);
-    let incoming = |arrival: Arrival| Incoming {
-        variant: core.site.image_of(&arrival.container).filter(|_| crosses),
-        image_holders: image_transfer::members_with(arrival.expected.image, source, state, &context.net),
-        disk: context.disk.guest_of(&arrival.container),
-        room: context.disk.check_reserve(),
-        arrival,
+    let incoming = |arrival: Arrival| {
+        let (home, variant) =
+            (state.home(&arrival.container), core.site.image_of(&arrival.container).filter(|_| crosses));
+        // No site of another architecture has judged a variant.
+        let (sender, image) = variant.as_ref().map_or((Some(&source), arrival.expected.image), |its| (None, its.id));
+        Incoming {
+            variant,
+            image_holders: image_transfer::members_with(arrival.expected.image, source, state, &context.net),
+            disk: context.disk.guest_of(&arrival.container),
+            room: context.disk.check_reserve(),
+            owed: context.owed_proof(state, home.as_ref(), sender, image),
+            arrival,
+        }
     };
     let members = core.arrivals(&task.container).into_iter().map(incoming).collect();
     Preparation {

@@ -28,8 +28,8 @@ use godwit_containers::image::plain;
 use godwit_containers::image::repack::repack;
 use godwit_containers::traits::ImageOps;
 use godwit_deadline::scaled;
-pub(super) use names::restored_name;
 use names::{checked_name, prefix};
+pub(super) use names::{is_tenants_own, restored_name};
 pub(super) use stored::StoredImages;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::Semaphore;
@@ -104,7 +104,7 @@ impl NamedImages {
         Ok(ImageList { images, upload_limit_bytes: self.spool.limit })
     }
 
-    /// The reference by which a tenant's user deploys an image: the tenant's own upload of that name, or else a shared one.
+    /// The reference by which a tenant's user deploys an image: the tenant's own upload of that name, or else a registry's name.
     pub async fn resolve(&self, caller: &Caller, reference: &str) -> Result<String, ApiProblem> {
         let own = match self.list(caller).await {
             Ok(own) => own.images,

@@ -49,6 +49,11 @@ pub fn checked_name(caller: &Caller, name: &str) -> Result<String, ApiProblem> {
         .remedy("give it a name of lower-case letters, digits, dots and dashes, with a tag if you like: app:1"))
 }
 
+/// Whether a reference that [`resolve`] or the tenant's own containers have admitted stands for an image of that tenant.
+pub fn is_tenants_own(reference: &str) -> bool {
+    reference.starts_with(PRIVATE) || godwit_containers::image::parse_id(reference).is_some()
+}
+
 /// The name for an image from a backup; none for an id or a digest. A tenant's backup never decides what a shared name means.
 pub fn restored_name(tenant: Option<&str>, reference: &str, image: ImageId) -> Option<String> {
     let is_id = reference.len() >= godwit_api::resolve::SHORT_ID_LEN && image.to_string().starts_with(reference);

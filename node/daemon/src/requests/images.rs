@@ -8,10 +8,11 @@ use godwit_api::operation::{ImageAction, ImageSites};
 use godwit_api::pending::Pending;
 use godwit_api::query::Upload;
 use godwit_api::view::{ImageList, ImageView, LoadImage, PullImage, StoredImageList};
+use godwit_containers::traits::LifecycleOps;
 
 use super::Requests;
 use crate::disk::{Account, GuestDisk};
-use crate::images::StoredImages;
+use crate::images::{StoredImages, is_tenants_own};
 
 #[deny(clippy::missing_trait_methods)]
 impl ImageApi for Requests {
@@ -26,7 +27,12 @@ impl ImageApi for Requests {
             if images.own_ids.admits(&context, &caller, &image) {
                 return Ok(image);
             }
-            images.resolve(&caller, &image).await
+            let reference = images.resolve(&caller, &image).await?;
+            // This site would send its image of that name along. One without an engine has none, and may deploy at another.
+            if !is_tenants_own(&reference) && context.runtime.image_named(reference.clone()).await.is_ok() {
+                context.guest_images.check_present(&reference).await?;
+            }
+            Ok(reference)
         })
     }
 

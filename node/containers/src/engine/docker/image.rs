@@ -5,6 +5,7 @@ use std::io::BufWriter;
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 
+use bollard::auth::DockerCredentials;
 use bollard::models::{ImageConfig, ImageInspect, ImageInspectRootFs, ImageSummary};
 use bollard::query_parameters::{
     CreateImageOptionsBuilder, ImportImageOptions, ListImagesOptionsBuilder, RemoveImageOptions,
@@ -32,6 +33,8 @@ pub(super) struct InspectedImage {
     pub(super) config: ImageConfig,
     image: Layered,
     names: usize,
+    /// Its references by digest, in the registries from which it was pulled or to which it was pushed.
+    digests: Vec<String>,
     size: u64,
 }
 
@@ -45,15 +48,32 @@ impl DockerRuntime {
     }
 
     pub(super) async fn pull(&self, reference: &str) -> Result<ImageId, ErrorKind> {
+        let wanted = reference.to_owned();
+        self.pull_with(reference, on_thread(move || Ok(super::login::find(&wanted))).await?).await
+    }
+
+    pub(super) async fn pull_with(
+        &self,
+        reference: &str,
+        login: Option<DockerCredentials>,
+    ) -> Result<ImageId, ErrorKind> {
         // A bare name would pull every tag there is.
         let tagged = reference.rsplit('/').next().is_some_and(|last| last.contains([':', '@']));
         let name = if tagged { reference.to_owned() } else { format!("{reference}:latest") };
         let options = CreateImageOptionsBuilder::new().from_image(&name).build();
-        let wanted = name.clone();
-        let login = on_thread(move || Ok(super::login::find(&wanted))).await?;
         let pulled = self.docker.create_image(Some(options), None, login).try_for_each(|_| async { Ok(()) }).await;
         pulled.map_err(|error| ErrorKind::Pull { reference: name.clone(), reason: error.to_string() })?;
         self.inspect_image(&name).await?.map(|seen| seen.image.image).ok_or(ErrorKind::ImageAbsent(name))
+    }
+
+    /// Whether a registry serves one of an image's digests without a login. A tag would prove nothing: a local build can have any.
+    pub(super) async fn has_public_digest(&self, image: ImageId) -> Result<bool, ErrorKind> {
+        for digest in self.expect_image(image).await?.digests {
+            if self.docker.inspect_registry_image(&digest, None).await.is_ok() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     pub(super) async fn find_named_image(&self, reference: &str) -> Result<Option<ImageId>, ErrorKind> {
@@ -164,6 +184,7 @@ impl DockerRuntime {
             id,
             config: found.config.unwrap_or_default(),
             names: found.repo_tags.map_or(0, |names| names.len()),
+            digests: found.repo_digests.unwrap_or_default(),
             image: Layered { image: parsed, layers },
             size,
         }))

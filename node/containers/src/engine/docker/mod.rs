@@ -224,6 +224,14 @@ impl Engine for DockerRuntime {
         self.pull(reference).await
     }
 
+    async fn pull_anonymously(&self, reference: &str) -> Result<ImageId, ErrorKind> {
+        self.pull_with(reference, None).await
+    }
+
+    async fn is_public(&self, _: &str, image: ImageId) -> Result<bool, ErrorKind> {
+        self.has_public_digest(image).await
+    }
+
     async fn image_named(&self, reference: &str) -> Result<Option<ImageId>, ErrorKind> {
         self.find_named_image(reference).await
     }

@@ -109,6 +109,8 @@ impl Engine for Kubernetes {
         pause(id: &str, stands: bool) -> ();
         clear(found: &Container) -> ();
         image_named(reference: &str) -> Option<ImageId>;
+        pull_anonymously(reference: &str) -> ImageId;
+        is_public(reference: &str, image: ImageId) -> bool;
         has_image(image: ImageId) -> bool;
         image_size(image: ImageId) -> u64;
         image_disk_size(image: ImageId) -> u64;

@@ -14,6 +14,7 @@ use super::images::qualified;
 use super::plan::refused;
 use crate::ErrorKind;
 use crate::engine::Engine;
+use crate::engine::runc::pull::Logins;
 
 impl Kubernetes {
     pub(super) async fn image_by_policy(&self, reference: &str, pod: &PodOptions) -> Result<ImageId, ErrorKind> {
@@ -79,6 +80,6 @@ impl Kubernetes {
         let mut file = tempfile::NamedTempFile::new_in(memory).map_err(ErrorKind::io("create a file in", memory))?;
         let content = login.auth_file(&qualified(reference).0);
         file.write_all(content.as_bytes()).map_err(ErrorKind::io("write in", memory))?;
-        self.store.pull_as(reference, Some(file.path())).await
+        self.store.pull_as(reference, Logins::InFile(file.path())).await
     }
 }

@@ -24,7 +24,7 @@ mod layer;
 mod logs;
 pub(super) mod mount;
 pub mod network;
-mod pull;
+pub(crate) mod pull;
 #[cfg(test)]
 mod testing;
 mod update;
@@ -348,7 +348,15 @@ impl Engine for Runc {
     }
 
     async fn pull_image(&self, reference: &str) -> Result<ImageId, ErrorKind> {
-        self.pull_as(reference, None).await
+        self.pull_as(reference, pull::Logins::Hosts).await
+    }
+
+    async fn pull_anonymously(&self, reference: &str) -> Result<ImageId, ErrorKind> {
+        self.pull_as(reference, pull::Logins::None).await
+    }
+
+    async fn is_public(&self, reference: &str, image: ImageId) -> Result<bool, ErrorKind> {
+        Ok(pull::is_public(reference, image).await)
     }
 
     async fn image_named(&self, reference: &str) -> Result<Option<ImageId>, ErrorKind> {

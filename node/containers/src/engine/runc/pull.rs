@@ -6,6 +6,7 @@ use std::path::Path;
 use std::process::Stdio;
 
 use godwit_protocol::ImageId;
+use sha2::{Digest, Sha256};
 use tokio::process::Command;
 
 use super::Runc;
@@ -20,9 +21,17 @@ const RETRIES: &str = "3";
 const MISSING: &str =
     "it is needed to pull images, and is not installed: apt-get install skopeo, or load the image from an archive";
 
+/// The logins that a pull may use.
+#[derive(Clone, Copy)]
+pub(crate) enum Logins<'a> {
+    Hosts,
+    InFile(&'a Path),
+    None,
+}
+
 impl Runc {
-    /// Pulls an image into the store. A file of `logins` replaces the host's.
-    pub(crate) async fn pull_as(&self, reference: &str, logins: Option<&Path>) -> Result<ImageId, ErrorKind> {
+    /// Pulls an image into the store.
+    pub(crate) async fn pull_as(&self, reference: &str, logins: Logins<'_>) -> Result<ImageId, ErrorKind> {
         // What holds no container is cleared away there when the site starts.
         let directory =
             tempfile::tempdir_in(&self.containers).map_err(ErrorKind::io("create a directory in", &self.containers))?;
@@ -43,25 +52,38 @@ impl Runc {
     }
 }
 
+fn skopeo() -> Command {
+    let mut command = Command::new("skopeo");
+    // skopeo finds Docker's stored logins below HOME, which a system service lacks.
+    command.envs(std::env::home_dir().map(|home| ("HOME", home))).stdin(Stdio::null()).kill_on_drop(true);
+    command
+}
+
+/// Whether a registry gives this very image under a reference, without a login. An image's id is its configuration's digest.
+pub(super) async fn is_public(reference: &str, image: ImageId) -> bool {
+    let source = format!("docker://{}", without_tag(reference));
+    let output = skopeo().args(["inspect", "--no-creds", "--config", "--raw", &source]).output().await;
+    output.is_ok_and(|output| output.status.success() && ImageId(Sha256::digest(&output.stdout).into()) == image)
+}
+
 /// Copies an image to a destination of skopeo's. `beside` is where it keeps what is on its way.
 ///
 /// # Errors
 /// [`ErrorKind::Pull`] with skopeo's reason, [`ErrorKind::Program`] without skopeo.
-async fn pull(reference: &str, logins: Option<&Path>, beside: &Path, destination: String) -> Result<(), ErrorKind> {
+async fn pull(reference: &str, logins: Logins<'_>, beside: &Path, destination: String) -> Result<(), ErrorKind> {
     let refused = |reason: String| ErrorKind::Pull { reference: reference.to_owned(), reason };
-    let mut command = Command::new("skopeo");
-    // skopeo finds Docker's stored logins below HOME, which a system service lacks.
-    command.envs(std::env::home_dir().map(|home| ("HOME", home)));
+    let mut command = skopeo();
     command.arg("--tmpdir").arg(beside).args(["copy", "--quiet", "--retry-times", RETRIES]);
-    if let Some(logins) = logins {
-        command.arg("--src-authfile").arg(logins);
-    }
+    match logins {
+        Logins::Hosts => &mut command,
+        Logins::InFile(file) => command.arg("--src-authfile").arg(file),
+        Logins::None => command.arg("--src-no-creds"),
+    };
     command.arg(format!("docker://{}", without_tag(reference))).arg(destination);
-    let output =
-        command.stdin(Stdio::null()).kill_on_drop(true).output().await.map_err(|error| match error.kind() {
-            io::ErrorKind::NotFound => ErrorKind::Program { program: "skopeo", reason: MISSING.into() },
-            _ => refused(format!("skopeo: {error}")),
-        })?;
+    let output = command.output().await.map_err(|error| match error.kind() {
+        io::ErrorKind::NotFound => ErrorKind::Program { program: "skopeo", reason: MISSING.into() },
+        _ => refused(format!("skopeo: {error}")),
+    })?;
     if output.status.success() { Ok(()) } else { Err(refused(why(&String::from_utf8_lossy(&output.stderr)))) }
 }
 

@@ -18,6 +18,7 @@ use tokio::sync::mpsc;
 
 use super::{Commands, stored};
 use crate::admission::Way;
+use crate::context::OwedProof;
 use crate::disk::GuestDisk;
 use crate::problem::{engine, unknown};
 use crate::remote::wire::Frame;
@@ -31,14 +32,15 @@ impl Commands {
         &self,
         state: &State,
         draft: &RevisionDraft,
+        caller: &Caller,
     ) -> Result<(ImageChoice, Option<ImageId>), ApiProblem> {
         let (container, reference) = (&draft.container, draft.deploy.image.to_string());
         let image_of =
             |number| stored(state, container, number).map(|its| its.image.id).ok_or_else(|| unknown(container));
         Ok(match draft.image {
             ImageWish::Present => (ImageChoice::Present, None),
-            ImageWish::Refreshed => (ImageChoice::Present, self.own_image(reference).await),
-            ImageWish::Named => (ImageChoice::Named, self.own_image(reference).await),
+            ImageWish::Refreshed => (ImageChoice::Present, self.own_image_for(caller, reference).await),
+            ImageWish::Named => (ImageChoice::Named, self.own_image_for(caller, reference).await),
             ImageWish::Pulled => {
                 self.progress(&container.to_string(), format!("pull {reference}"), 0, 0);
                 (ImageChoice::Named, Some(self.context.runtime.pull_image(reference).await.map_err(engine)?))
@@ -59,20 +61,30 @@ impl Commands {
         let (guest, reference) =
             (self.context.disk.guest_at(state.home(&container).as_ref()), order.deploy.image.as_str());
         let offered = order.offered.as_ref().filter(|(_, architecture)| architecture.as_str() == ARCH);
+        let owed = |image| self.context.owed_proof(state, state.home(&container).as_ref(), Some(&sender), image);
         match (offered.map(|(image, _)| *image), order.image) {
             (None, ImageChoice::Present) => Ok(None),
-            (None, ImageChoice::Named) => self.pull_named(&order.deploy, way, guest.as_ref()).await.map(Some),
+            (None, ImageChoice::Named) => {
+                let image = self.pull_named(&order.deploy, way, guest.as_ref()).await?;
+                // A revision that waits for a job's run, and a rollback, name it by its id.
+                if let Some(owed) = owed(image) {
+                    owed.settle().await;
+                }
+                Ok(Some(image))
+            }
             (Some(image), _) | (None, ImageChoice::Exact(image))
-                if self.context.runtime.image_present(image).await.map_err(engine)? =>
+                if owed(image).is_none() && self.context.runtime.image_present(image).await.map_err(engine)? =>
             {
                 Ok(Some(image))
             }
             (Some(image), _) => {
-                GuestDisk::receive(guest.as_ref(), image, self.fetch_image(image, sender, nonce, out)).await?;
+                let owed = owed(image);
+                let fetch = self.fetch_image(image, owed.as_ref(), sender, nonce, out);
+                GuestDisk::receive(guest.as_ref(), image, fetch).await?;
                 Ok(Some(image))
             }
             (None, ImageChoice::Exact(image)) => {
-                if self.borrow_image(state, container, image, guest.as_ref()).await?
+                if self.borrow_image(state, container, (image, owed(image)), guest.as_ref()).await?
                     || self.pull_named(&order.deploy, way, guest.as_ref()).await == Ok(image)
                 {
                     return Ok(Some(image));
@@ -99,6 +111,7 @@ impl Commands {
                 .remedy("bring it to your own site, which then sends it: pass `--pull`, or use `godwit load`"));
         }
         self.check_pull_policy(deploy).await?;
+        self.obtain_for_tenant(deploy, way, guest).await?;
         match guest {
             Some(guest) => guest.pull(reference).await,
             None => self.context.runtime.obtain_image(reference).await.map_err(engine),
@@ -110,7 +123,7 @@ impl Commands {
         &self,
         state: &State,
         container: ContainerId,
-        image: ImageId,
+        (image, owed): (ImageId, Option<OwedProof>),
         guest: Option<&GuestDisk>,
     ) -> Result<bool, ApiProblem> {
         for site in self.likely_keepers(state, &container) {
@@ -119,7 +132,9 @@ impl Commands {
                 self.remote.start(Target::Site(site), &Caller::local(), request).await
             {
                 let transfer = self.images.transfer(session.nonce);
-                return GuestDisk::receive(guest, image, transfer.receive(image, site)).await.map(|()| true);
+                return GuestDisk::receive(guest, image, transfer.receive(image, site, owed.as_ref()))
+                    .await
+                    .map(|()| true);
             }
         }
         Ok(false)

@@ -216,7 +216,7 @@ impl Commands {
         let present = stored(&state, &container, draft.base).ok_or_else(|| unknown(&container))?.image.id;
         let passed_over =
             self.pass_over_stale_tag(&mut draft, present, &PastImage::of_container(&state, &container)).await?;
-        let (image, own) = self.choose_image(&state, &draft).await?;
+        let (image, own) = self.choose_image(&state, &draft, &caller).await?;
         let (base, trial, offered) = (draft.base, draft.trial, own.map(|id| (id, Text::clipped(ARCH))));
         let order = RevisionOrder { deploy: draft.deploy.clone(), base, image, offered, trial, signed: None };
         let prepared: Prepared = self.order(container, &caller, order.clone()).await?;
