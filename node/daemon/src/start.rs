@@ -140,7 +140,13 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
         keepers: keepers.clone(),
         reserve,
         retention: Arc::clone(&ledger.retention),
-        is_own: Box::new(move |home| context.upgrade().map(|context| context.has_operator_of(home))),
+        is_own: Box::new(move |home| {
+            let context = context.upgrade()?;
+            // A site without an operator cannot tell guests from its owner's containers, so only a chosen limit applies to them.
+            let has_no_guests =
+                context.own_operator().is_none() && context.config.guest_disk == crate::disk::DEFAULT_LIMIT;
+            Some(has_no_guests || context.has_operator_of(home))
+        }),
     };
     let context = Arc::new_cyclic(|context| SiteContext {
         sleep_troubles: Default::default(),

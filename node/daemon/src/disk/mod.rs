@@ -57,7 +57,7 @@ const LIMIT_REMEDY: &str = "delete files in its containers, or use `godwit rm`, 
 const FULL_REMEDY: &str = "the site's operator must free space on the disk of its data directory";
 
 /// The default of `guest_disk_mb`, in bytes. Any other limit is the operator's choice, and exempts nobody.
-const DEFAULT_LIMIT: u64 = 10_240 << 20;
+pub const DEFAULT_LIMIT: u64 = 10_240 << 20;
 
 type OperatorTest = dyn Fn(&Home) -> Option<bool> + Send + Sync;
 
@@ -73,7 +73,7 @@ pub struct DiskParts {
     pub keepers: Keepers,
     pub reserve: Reserve,
     pub retention: Arc<godwit_retention::Retention>,
-    /// Whether a home is of this site's operator; none while the site starts or stops.
+    /// Whether a home counts as one of this site's operator; none while the site starts or stops.
     pub is_own: Box<OperatorTest>,
 }
 
@@ -139,7 +139,7 @@ impl DiskKeeper {
         let path = config.data_dir.join(DISK_ACCOUNTS);
         let books = json::read(&path).unwrap_or_else(|error| {
             warn!(%error, "cannot read {}: guests' earlier images no longer count for their limit", path.display());
-            None
+            Some(Books { exempt: Some(BTreeSet::new()), ..Books::default() })
         });
         let mut books: Books = books.unwrap_or_default();
         let saved = Mutex::new(serde_json::to_vec(&books).unwrap_or_default());
