@@ -1,8 +1,12 @@
-//! The notes of `health` on the agreements that containers from before the upgrade need to go on moving between operators.
+//! The notes of `health` on the agreements and settings that containers from before the upgrade need, and do not have.
 
 use std::collections::BTreeMap;
 
 use godwit_api::view::Problem;
+use godwit_containers::ListedContainer;
+use godwit_containers::config::EngineKind;
+use godwit_kube::Template;
+use godwit_protocol::cluster::{ClusterNode, PodHome};
 use godwit_protocol::hosting::Budget;
 use godwit_protocol::{Bytes, MilliCpu, OperatorId};
 
@@ -54,5 +58,27 @@ impl Snapshot {
             )
         });
         allow.chain(using).collect()
+    }
+
+    /// A note for each Pod of another cluster that runs here by the former default of `guest_pod_fields`.
+    pub(super) fn judge_guest_pods(&self, context: &SiteContext, listed: &[ListedContainer]) -> Vec<Problem> {
+        let EngineKind::Kubernetes(settings) = &context.config.engine else { return Vec::new() };
+        let node = self.observed.sites.get(&self.me).and_then(|own| own.attributes.as_ref()?.get::<ClusterNode>());
+        let note = |listed: &ListedContainer| {
+            let (id, options) = (&listed.spec.deploy.container, &listed.spec.deploy.options);
+            let home: PodHome = self.state.container_attributes(id).get()?;
+            let brings_data = options.pod_member.as_ref().is_some_and(|member| member.data.is_some());
+            if !context.inherited.has(id) || brings_data || home.cluster == node.as_ref()?.cluster {
+                return None;
+            }
+            let used = Template::parse(&options.pod.as_ref()?.template).ok()?.sensitive();
+            let is_lacking = |field: &&'static str| used.contains(field) && !settings.guest_fields.contains(*field);
+            let field = ["annotations", "configMap"].into_iter().find(is_lacking)?;
+            Some(tell(
+                format!("{} is a Pod of another cluster, and cannot start here again", self.history.container(id)),
+                format!("to go on hosting it, add `{field}` to the setting `guest_pod_fields`"),
+            ))
+        };
+        listed.iter().filter_map(note).collect()
     }
 }

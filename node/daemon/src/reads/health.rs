@@ -68,14 +68,16 @@ impl Reads {
             in_time(async move { listed.list().await }),
             in_time(spawn_blocking(move || retention.notes()))
         );
-        let mut states = BTreeMap::new();
+        let (mut states, mut guest_pods) = (BTreeMap::new(), Vec::new());
         if let Some(Ok(found)) = found {
+            guest_pods = before.judge_guest_pods(&self.parts.context, &found);
             states.extend(at_rest.into_iter().filter(|id| !is_exchanged(id)).map(|id| (id, State::Absent)));
             states.extend(found.into_iter().map(|found| (found.spec.deploy.container, found.state)));
         }
         let filling = room.and_then(Result::ok).unwrap_or_default();
         let snapshot = self.snapshots.latest().await?;
         let mut health = snapshot.diagnose(&self.parts, checks, &states, filling);
+        health.notes.extend(guest_pods);
         if snapshot.draining
             && let Some(Ok(connections)) = in_time(crate::drain::dependent_connections(&self.parts.context)).await
         {
