@@ -24,7 +24,7 @@ use godwit_options::clock::now;
 use godwit_options::error::chain;
 use godwit_protocol::bounded::Text;
 use godwit_protocol::record::recovery::RecoveryOutcome;
-use godwit_protocol::{Address, ContainerId, RecordId};
+use godwit_protocol::{Address, ContainerId, Millis, RecordId};
 use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
 use tracing::{info, warn};
@@ -40,6 +40,9 @@ use crate::loop_core::{LoopCore, Step};
 
 /// Directory of markers for recovery attempts whose processes may be running. A restart's marker contains its reason.
 const RECOVERING: &str = "recovering";
+
+/// The time from the daemon's start in which a device, a share or a port that a container needs may yet appear.
+const BOOTING: Millis = Millis(30_000);
 
 const ONLY_FILES: &str = "its checkpoint has only its files";
 
@@ -294,7 +297,14 @@ impl Protector {
             return Err(Setback::certain("its processes have ended"));
         }
         self.begin_attempt(container, Some(GONE))?;
-        self.start_own(&members).await.map(|()| RecoveryOutcome::Restarted(Text::clipped(GONE)))
+        let started = self.start_own(&members).await;
+        let started = started.map_err(|setback| Setback { may_run: setback.may_run || self.is_booting(), ..setback });
+        started.map(|()| RecoveryOutcome::Restarted(Text::clipped(GONE)))
+    }
+
+    /// Whether a failed start is tried again here, because passing the container on would give up its newest files.
+    pub(crate) fn is_booting(&self) -> bool {
+        now().since(self.context.started) < BOOTING
     }
 
     /// Starts the members that a reboot has ended, or else all that no operator has stopped. Once one has started, a group stays here.

@@ -180,7 +180,7 @@ impl Lifecycle {
         }
         let (starting, name) = (self.starting(core, claim), core.history.container(&container));
         let (passes_on, event_loop) = (may_pass_on(core.ledger.state(), &leader), self.event_loop.clone());
-        let ended = core.context.ended();
+        let (ended, is_booting) = (core.context.ended(), self.protector.is_booting());
         core.queue_for(container, async move {
             // An operator's start came first in the queue.
             if !ended.has(&container) {
@@ -197,13 +197,14 @@ impl Lifecycle {
                 Err(error) if error.cause.is_unclear() || matches!(error.cause, ErrorKind::NoLease) => false,
                 Err(error) => {
                     warn!(%container, %name, %error, "cannot start a container after the reboot");
-                    if passes_on {
+                    let is_absent = matches!(error.cause, ErrorKind::Absent);
+                    if passes_on && (is_absent || !is_booting) {
                         let pass_on = move |host: &mut LifecycleHost, core: &mut LoopCore| {
                             host.handle.protector.pass_on_after_reboot(core, container, tell);
                         };
                         return drop(event_loop.ask(pass_on).await);
                     }
-                    if !matches!(error.cause, ErrorKind::Absent) {
+                    if !is_absent {
                         // Sleep outside the container's task queue, so as not to delay an operator's command.
                         return drop(tokio::spawn(tokio::time::sleep(AFTER_FAILURE).map(|()| tell.send(false))));
                     }
