@@ -165,7 +165,7 @@ fn reboots_stop_at_a_site_whose_service_crashes_but_not_for_an_older_crash() -> 
     let (s1, s2) = (mesh.node(1), mesh.node(2));
     mesh.nodes.iter().try_for_each(|node| node.site().shell(SYSTEMCTL).map(drop))?;
     s2.site().shell(crate::endings::IMPORT)?;
-    s2.site().shell("godwit deploy --pin --name old --restart always shell -- sh -c 'sleep 1; exit 3'")?;
+    s2.site().shell("godwit deploy --no-wait --pin --name old --restart always shell -- sh -c 'sleep 1; exit 3'")?;
     mesh.until("it is in a crash loop", LONG, |_| s2.complains("crash loop"))?;
     says(&mesh, "godwit reboot s2 --no-wait", "")?;
     shuts_down(&mesh, s2)?;
@@ -182,6 +182,23 @@ fn reboots_stop_at_a_site_whose_service_crashes_but_not_for_an_older_crash() -> 
     mesh.until("the service has started", LONG, |_| s2.show(&["exec", "new", "sh", "-c", ": >/bad"]))?;
     mesh.script_shows("", "godwit reboot --status", "new at s2 crashed with exit code 4")?;
     s1.site().shell("test ! -e /run/rebooting").map(drop)
+}
+
+#[test]
+fn a_site_does_not_reboot_if_a_drained_service_crashes_at_its_new_site() -> Result<()> {
+    let mesh = mesh_of(2, &Settings::default())?;
+    let (s1, s2) = (mesh.node(1), mesh.node(2));
+    s2.site().shell(&format!("{SYSTEMCTL}\n{}", crate::endings::IMPORT))?;
+    s2.site().shell("godwit deploy --name web shell -- sh -c 'until [ -e /bad ]; do sleep 0.2; done; exit 4'")?;
+    says(&mesh, "godwit reboot s2 --no-wait", "")?;
+    mesh.until("the service has arrived", LONG, |_| {
+        ensure!(owners(s1)? == [("web".to_owned(), "s1".to_owned())], "it is still at s2");
+        // The exec may end with its container.
+        drop(s1.show(&["exec", "web", "sh", "-c", ": >/bad"]));
+        s1.complains("web at s1 crashed")
+    })?;
+    mesh.script_shows("", "godwit reboot --status", "s2 has stopped the reboots: after its drain, web at s1 crashed")?;
+    s2.site().shell("test ! -e /run/rebooting").map(drop)
 }
 
 #[test]

@@ -124,7 +124,8 @@ pub fn archive(dir: &Path) -> Result<Archive, CliError> {
     let ledger = Some(dir.join(godwit_config::storage::layout::LEDGER))
         .filter(|ledger| ledger.is_dir())
         .unwrap_or_else(|| dir.to_owned());
-    Archive::open(&ledger).map_err(|error| {
+    // A running site may replace its log by a table between the reads of one attempt.
+    Archive::open(&ledger).or_else(|_| Archive::open(&ledger)).map_err(|error| {
         let remedy = match error {
             StoreError::Incomplete { .. } => {
                 "copy the ledger again while its site is stopped, or use `--live` or `godwit follow`"

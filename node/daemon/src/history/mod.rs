@@ -282,7 +282,7 @@ impl History {
                 let (restore, fill) = (done.spans.restore_ms, done.spans.fill_ms);
                 let mut detail = format!("{} transferred, restore {restore}, post-copy {fill}", done.bytes);
                 if outage::has_restarted(&done.spans) {
-                    detail += "; the target has restarted, so the downtime counts from its last record before that";
+                    detail += "; the target has restarted, so the downtime is an upper bound, from its last record before that";
                 }
                 entry.push("done", time, entry.winner(entry.attempt), detail);
             }),

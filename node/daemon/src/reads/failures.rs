@@ -24,15 +24,14 @@ pub(crate) struct Fault {
 }
 
 impl Reads {
-    /// The site's problems, the operator's failing services, and the local ones that are not ready or have crashed `within` that
-    /// time. A job's failed run and a proposal say nothing about a reboot.
+    /// The site's problems, the operator's services that fail or have crashed `within` that time, and the local ones that are not
+    /// ready. A job's failed run and a proposal say nothing about a reboot.
     pub(crate) async fn faults(&self, within: Millis) -> Result<Vec<Fault>, ApiProblem> {
         let (health, snapshot, _) = self.examine().await?;
         let table = self.parts.states.table();
         let is_service = |id: &ContainerId| snapshot.is_operators(id) && !is_job(&snapshot.state, id);
         let has_just_crashed = |id: &ContainerId| {
-            let known = snapshot.state.container(id).filter(|known| known.owner == snapshot.me);
-            known.and_then(|known| table.ending(id, known)).is_some_and(|ending| {
+            snapshot.state.container(id).and_then(|known| table.ending(id, known)).is_some_and(|ending| {
                 ending.cause != EndCause::Interrupted && ending.at.is_some_and(|at| now().since(at) < within)
             })
         };

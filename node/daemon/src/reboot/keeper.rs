@@ -36,6 +36,9 @@ const WAIT_REPORTS: Duration = Duration::from_secs(10);
 /// The time for which a site's services must run after its reboot, since one that cannot work there often crashes after its start.
 const PROBATION: Millis = Millis(20_000);
 
+/// The time for which drained containers must run at their new sites, which may have rebooted into a bad kernel before.
+const ARRIVAL_PROBATION: Millis = Millis(10_000);
+
 /// The files by which the packages of Debian and of SUSE ask for a reboot.
 const REBOOT_FLAGS: [&str; 2] = ["/run/reboot-required", "/run/reboot-needed"];
 
@@ -48,6 +51,8 @@ struct RebootKeeper {
     ordered: Option<Result<(), String>>,
     /// The time since which all containers have been started after the reboot.
     started: Option<Time>,
+    /// The time at which the drain of the present turn had finished.
+    drained: Option<Time>,
 }
 
 /// The machine at one moment. A fact that the present stage does not need is absent.
@@ -58,6 +63,8 @@ struct Observed {
     conditions: BTreeMap<ContainerId, Condition>,
     moving_live: BTreeSet<ContainerId>,
     drain: Option<DrainReport>,
+    /// Whether the drained containers have yet to show that they run elsewhere.
+    is_on_probation: bool,
     problem: Option<String>,
 }
 
@@ -71,6 +78,7 @@ impl Commands {
             is_draining: false,
             ordered: None,
             started: None,
+            drained: None,
         };
         keeper.spawn(state, |this| Box::pin(this.run()));
     }
@@ -85,7 +93,7 @@ impl RebootKeeper {
         if self.commands.event_loop.core(|core| core.check_awake()).await?.is_err() {
             return Ok(Next::After(POLL));
         }
-        let observed = self.observe(mine.stage).await?;
+        let observed = self.observe(mine.stage, mine.timeout).await?;
         let duty = duty(&state, me, now(), &observed);
         match duty.action {
             Some(Action::Append(RebootChange::Step(_, RebootStep::Wait(_))))
@@ -124,7 +132,7 @@ impl RebootKeeper {
 
     /// Ends the drain of a turn that has ended without a reboot.
     async fn end_drain(&mut self) -> Result<(), ApiProblem> {
-        (self.is_draining, self.ordered) = (false, None);
+        (self.is_draining, self.ordered, self.drained) = (false, None, None);
         let marker = self.commands.context.config.run_dir.join(REBOOT_DRAIN);
         if marker.exists() && !systemd::is_shutting_down().await {
             self.commands.lifecycle.cancel_drain_until_boot().await?;
@@ -133,31 +141,53 @@ impl RebootKeeper {
         Ok(())
     }
 
-    async fn observe(&mut self, stage: Stage) -> Result<Observed, ApiProblem> {
+    async fn observe(&mut self, stage: Stage, timeout: Millis) -> Result<Observed, ApiProblem> {
         let commands = Arc::clone(&self.commands);
         let Commands { context, event_loop, lifecycle, .. } = &*commands;
         let boot = boot_id(&context.config.run_dir).map_err(unsaved)?;
         let is_back = matches!(stage, Stage::Draining(before) | Stage::Rebooting(before) if before != boot);
         let drain = if self.is_draining { Some(lifecycle.drain_report().await?) } else { None };
         let is_undrained = self.ordered.is_none() && drain.as_ref().is_some_and(|report| !report.on);
+        let finished = drain.iter().filter(|report| report.finished && matches!(stage, Stage::Draining(_)));
+        let moved: Vec<ContainerId> = finished
+            .flat_map(|report| &report.outcomes)
+            .filter(|one| matches!(one.outcome, DrainOutcome::Moved | DrainOutcome::Restarted))
+            .map(|one| one.container)
+            .collect();
+        let probation = ARRIVAL_PROBATION.min(Millis(timeout.0 / 4));
+        let is_on_probation = !moved.is_empty() && now().since(*self.drained.get_or_insert_with(now)) < probation;
         let obstacle = match stage {
             Stage::Waiting => systemd::check_can_reboot().await.err(),
             _ if is_undrained => Some("`godwit drain --off` has ended its drain".to_owned()),
+            _ if !moved.is_empty() => {
+                let is_moved = |fault: &Fault| fault.container.is_some_and(|id| moved.contains(&id));
+                self.new_faults()
+                    .await?
+                    .into_iter()
+                    .find(is_moved)
+                    .map(|fault| format!("after its drain, {}", fault.text))
+            }
             _ => self.ordered.clone().and_then(Result::err),
         };
         let problem = if is_back { self.problem().await? } else { None };
         let (validators_up, conditions, moving_live) =
             event_loop.core(|core| (validators_up(core), conditions(core), moving_live(core))).await?;
-        Ok(Observed { boot, obstacle, validators_up, conditions, moving_live, drain, problem })
+        Ok(Observed { boot, obstacle, validators_up, conditions, moving_live, drain, is_on_probation, problem })
     }
 
-    /// The first fault that the site did not have before its turn, or else what its containers still have to show.
+    /// The faults that the site did not have before its turn.
+    async fn new_faults(&self) -> Result<Vec<Fault>, ApiProblem> {
+        let file = self.commands.context.config.data_dir.join(PROBLEMS_BEFORE_REBOOT);
+        let before: Vec<String> = json::read(&file).ok().flatten().unwrap_or_default();
+        let mut faults = self.commands.reads.faults(PROBATION).await?;
+        faults.retain(|fault| !before.iter().any(|old| is_same_problem(old, &identity(fault))));
+        Ok(faults)
+    }
+
+    /// The first new fault after the reboot, or else what the site's containers still have to show.
     async fn problem(&mut self) -> Result<Option<String>, ApiProblem> {
         let context = &self.commands.context;
-        let before: Vec<String> =
-            json::read(&context.config.data_dir.join(PROBLEMS_BEFORE_REBOOT)).ok().flatten().unwrap_or_default();
-        let is_new = |fault: &Fault| !before.iter().any(|old| is_same_problem(old, &identity(fault)));
-        if let Some(first) = self.commands.reads.faults(PROBATION).await?.into_iter().find(is_new) {
+        if let Some(first) = self.new_faults().await?.into_iter().next() {
             return Ok(Some(first.text));
         }
         if context.has_rebooted() || !context.ended().all().is_empty() {
@@ -236,6 +266,7 @@ impl Machine for Observed {
         // A drain also finishes at its deadline, when a container may still need this site's pages.
         self.drain
             .as_ref()
+            .filter(|_| !self.is_on_probation)
             .is_some_and(|its| its.finished && its.outcomes.iter().all(|one| one.outcome != DrainOutcome::Pending))
     }
 

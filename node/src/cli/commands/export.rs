@@ -117,6 +117,12 @@ pub async fn export(
     })
     .await?;
     bar.finish_and_clear();
+    if let (Err(CliError::Part { .. } | CliError::Io { .. }), Some(file)) = (&written, &args.out)
+        && file.symlink_metadata().is_ok_and(|found| found.is_file())
+    {
+        // A file that ends early looks whole.
+        drop(std::fs::remove_file(file));
+    }
     let (records, passed, last) = written?;
     recoveries::remark(&passed, out);
     match last {
