@@ -8,7 +8,7 @@ use godwit_containers::config::EngineKind;
 use godwit_kube::Template;
 use godwit_protocol::cluster::{ClusterNode, PodHome};
 use godwit_protocol::hosting::Budget;
-use godwit_protocol::{Bytes, MilliCpu, OperatorId};
+use godwit_protocol::{Bytes, ContainerId, MilliCpu, OperatorId, SiteId};
 
 use super::alone::tell;
 use crate::constraints::side;
@@ -58,6 +58,26 @@ impl Snapshot {
             )
         });
         allow.chain(using).collect()
+    }
+
+    /// A note on the local containers that do not follow their vehicles to a site without commands.
+    pub(super) fn judge_followers(&self, context: &SiteContext) -> Option<Problem> {
+        let (state, caveats) = (&self.state, self.state.all_caveats());
+        let is_barred = |id: &ContainerId| {
+            let constraints = Vec::from_iter(state.constraints(id));
+            let is_at = |site: &SiteId| *site == self.me || state.home(id).is_some_and(|home| home.site == *site);
+            let mut others = caveats.iter().filter(|(site, _)| !is_at(site) && state.allows(id, site));
+            others.any(|(site, its)| its.lacks_commands && its.against(site, &constraints).is_some())
+        };
+        let followers = state.containers_of(&self.me).filter(|(_, known)| !known.register.clients.is_empty());
+        let barred = followers.filter(|(id, _)| context.inherited.has(id) && is_barred(id));
+        let names: Vec<_> = barred.map(|(id, _)| self.history.container(id)).collect();
+        (!names.is_empty()).then(|| {
+            tell(
+                format!("no vehicle takes {} to a site that joined with `--no-commands`", names.join(", ")),
+                "to allow that, list such sites with all others: godwit update NAME --sites A,B".to_owned(),
+            )
+        })
     }
 
     /// A note for each Pod of another cluster that runs here by the former default of `guest_pod_fields`.

@@ -268,6 +268,7 @@ impl Snapshot {
             }))
             .chain(leftovers)
             .chain(self.judge_agreements(&parts.context))
+            .chain(self.judge_followers(&parts.context))
             .chain(absent)
             .chain(self.abstention_notes())
             .chain(self.judge_ephemeral_sites(is_away))
