@@ -110,7 +110,8 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
     let runtime =
         Arc::new(LazyRuntime::new(config.engine.clone(), engine).with_warm(warm.clone()).with_gate(gate.clone()));
     let (me, exemptions) = (SiteId::from(key.verifying_key()), super::failover::stored_exemptions(&config.data_dir));
-    let inherited = super::admission::Inherited::open(&config, ledger.state(), me);
+    let inherited =
+        super::admission::Inherited::open(&config, ledger.state(), me).context("write to the data directory")?;
     super::lan::fence_sleepers(&config.run_dir, ledger.state(), &runtime.sleepers, &exemptions)
         .context("fence the LAN addresses of protected sleepers")?;
     tokio::spawn(Arc::clone(&runtime).keep_firewall_open());

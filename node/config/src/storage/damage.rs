@@ -109,6 +109,15 @@ pub fn check_side_files(data: &Path) {
             warn!(%error, "cannot replace {name}");
         }
     }
+    // Without this file the site would inherit the containers that were deployed after its upgrade.
+    let name = layout::INHERITED;
+    let summary = format!("`{name}` was damaged: containers from before the upgrade get only what the settings grant");
+    if let Ok(Some(why)) = flaw(&data.join(name), Format::Json)
+        && let Err(error) =
+            report(data, &summary, &why).and_then(|_| godwit_file::write(&data.join(name), "{}", WriteOptions::DURABLE))
+    {
+        warn!(%error, "cannot replace {name}");
+    }
 }
 
 /// Fails if a stored verdict is unreadable. Without it the site might start a container that it has passed on.

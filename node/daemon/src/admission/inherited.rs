@@ -23,6 +23,7 @@ use super::AdmittedAs;
 
 /// The content of [`INHERITED`].
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 struct Stored {
     /// Each container with its added capabilities and its privileges.
     containers: BTreeMap<ContainerId, Grants>,
@@ -41,16 +42,17 @@ pub(crate) struct Inherited {
 
 impl Inherited {
     /// Reads the list, or makes it. Must precede the writing of [`BEGUN`], which shows that the site has run before.
-    pub fn open(config: &Config, state: &State, me: SiteId) -> Self {
+    pub fn open(config: &Config, state: &State, me: SiteId) -> io::Result<Self> {
         let path = config.data_dir.join(INHERITED);
         let stored = match json::read(&path) {
             Ok(Some(stored)) => stored,
             Ok(None) => {
                 let has_run = config.data_dir.join(BEGUN).exists();
                 let stored = if has_run { Stored::of(config, state, me) } else { Stored::default() };
-                // A site with a full disk must start, so that its user can make room.
-                if let Err(error) = json::write(&path, &stored) {
-                    warn!(%error, "cannot write {INHERITED}: the next start lists the containers again");
+                match json::write(&path, &stored) {
+                    // A site with a full disk must start, so that its user can make room. A new one would then pass for upgraded.
+                    Err(error) if has_run => warn!(%error, "cannot write {INHERITED}: the next start tries again"),
+                    written => written?,
                 }
                 stored
             }
@@ -61,7 +63,7 @@ impl Inherited {
             }
         };
         let former = stored.former.within(config.former_grants);
-        Self { stored: Arc::new(stored), former }
+        Ok(Self { stored: Arc::new(stored), former })
     }
 
     pub fn has(&self, container: &ContainerId) -> bool {

@@ -346,7 +346,7 @@ fn upgraded(case: &Case, has_run: bool, settings: &str) -> (Admission, tempfile:
         std::fs::write(data.path().join(godwit_config::storage::layout::BEGUN), "1").unwrap();
     }
     let config = Config::load(Some(&file), [], &[]).unwrap();
-    let inherited = Inherited::open(&config, &case.state, site(HERE));
+    let inherited = Inherited::open(&config, &case.state, site(HERE)).unwrap();
     (Admission { inherited, ..case.admission(HERE, Gate::new(config.admission.clone())) }, data, config)
 }
 
@@ -357,7 +357,7 @@ fn a_container_from_before_the_upgrade_keeps_what_the_former_defaults_granted_an
         |judge: &Admission, case: &Case| judge.admit(&Way::Takeover(container(1)), &case.spec(), None).is_ok();
     let (_, _data, config) = upgraded(&case, true, "");
     case.registered();
-    let inherited = Inherited::open(&config, &case.state, site(HERE));
+    let inherited = Inherited::open(&config, &case.state, site(HERE)).unwrap();
     assert!(!arrives(&Admission { inherited, ..case.judge() }, &case), "it was deployed after the upgrade");
     assert!(!arrives(&upgraded(&case, false, "").0, &case), "the site is new");
     assert!(!arrives(&upgraded(&case, true, "deployer_capabilities = []").0, &case), "the site has never granted it");

@@ -57,7 +57,29 @@ impl Snapshot {
                 format!("to go on using that host: godwit hosting use {host} --with-memory"),
             )
         });
-        allow.chain(using).collect()
+        allow.chain(using).chain(self.open_fleets(context, own)).collect()
+    }
+
+    /// A note for each fleet from before the upgrade whose specification another operator's site may read.
+    fn open_fleets(&self, context: &SiteContext, own: OperatorId) -> Vec<Problem> {
+        let state = &self.state;
+        let has_stranger = state.members().any(|member| state.operator_of(&member.site).is_some_and(|its| its != own));
+        let open = state.fleets().filter(|fleet| {
+            let constraints = &fleet.terms.constraints;
+            has_stranger
+                && context.config.was_open_to_all
+                && constraints.operators.is_empty()
+                && constraints.sites.is_empty()
+                && state.commands_fleet(&self.me, fleet)
+                && fleet.members.keys().any(|member| context.inherited.has(member))
+        });
+        open.map(|fleet| {
+            tell(
+                format!("any operator's site may run the fleet {}, and read its secrets", fleet.name),
+                format!("godwit update {} --operators own", fleet.name),
+            )
+        })
+        .collect()
     }
 
     /// A note on the local containers that do not follow their vehicles to a site without commands.
