@@ -163,11 +163,16 @@ fn every_mount_comes_in_whole(site: &Node) -> Result<()> {
     check("godwit apply", "whole-db unchanged").map(drop)
 }
 
-/// The trial of each revision lasts until the file `/ok` exists.
+/// The trial of the second image lasts until the file `/state/ok` exists.
 const RELEASED: &str = "
 name: tag
 services:
-  app: { image: app, entrypoint: [sleep, infinity], stop_signal: SIGKILL, healthcheck: { test: 'test -e /ok', retries: 999 } }
+  app:
+    image: app
+    entrypoint: [sleep, infinity]
+    stop_signal: SIGKILL
+    volumes: [/state]
+    healthcheck: { test: 'test -e /v1 || test -e /state/ok', retries: 999 }
 ";
 
 /// Both sites have the first image under the name, and only s1 gets the second. A copy during that release is refused.
@@ -175,7 +180,7 @@ fn a_stale_tag_undoes_no_release(mesh: &Mesh) -> Result<()> {
     let (first, second) = (mesh.node(1), mesh.node(2));
     let build = |version: u8| {
         format!(
-            "id=$(docker run -d --network none shell sh -c 'echo v{version} >/version'); docker wait $id; docker commit $id app"
+            "id=$(docker run -d --network none shell sh -c 'echo v{version} >/version; : >/v{version}'); docker wait $id; docker commit $id app"
         )
     };
     says(first, &format!("{}; godwit deploy --site s2 --name carrier --entrypoint sleep app infinity", build(1)), "")?;
@@ -184,12 +189,12 @@ fn a_stale_tag_undoes_no_release(mesh: &Mesh) -> Result<()> {
     let (apply, version) = ("godwit apply -f tag.yaml", "godwit exec tag-app cat /version");
     let release = format!(
         "{apply}; {}; {apply} & until {version} | grep v2; do sleep 0.2; done
-        ! godwit cp tag.yaml tag-app:/; godwit exec tag-app -- sh -c ': >/ok'; wait $!",
+        ! godwit cp tag.yaml tag-app:/; godwit exec tag-app -- sh -c ': >/state/ok'; wait $!",
         build(2)
     );
     says(first, &release, "tag-app is being updated")?;
     mesh.until("s2 knows of the release", LONG, |_| says(second, "godwit history tag-app", "2 current"))?;
     says(second, apply, "tag-app unchanged")?;
     says(second, "! godwit update tag-app --image app", "is older than the image that runs")?;
-    says(second, &format!("{apply} --force-recreate; {apply}; {version}"), "v2").map(drop)
+    says(second, &format!("{apply} --force-recreate; {version}"), "v2").map(drop)
 }

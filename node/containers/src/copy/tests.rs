@@ -210,7 +210,8 @@ fn extended_attributes_and_acls_survive_each_kind_of_copy() {
     xattr::set(at("h").join(&long), "user.a=b", b"one\n\ntwo").unwrap();
     xattr::set(at("h").join(&long), "system.posix_acl_access", &acl()).unwrap();
     xattr::set(at("h/d"), "system.posix_acl_default", &acl()).unwrap();
-    let listing = |top: &str| [&long, "d", "d/plain"].map(|path| xattrs::Xattrs::read(&at(top).join(path)).unwrap().0);
+    let listing =
+        |top: &str| [long.as_str(), "d", "d/plain"].map(|path| xattrs::Xattrs::read(&at(top).join(path)).unwrap().0);
 
     let (host, mut packed) = (FileTree::local(&at("h"), None).unwrap(), Vec::new());
     archive::pack(&host, &mut packed).unwrap();

@@ -10,6 +10,7 @@ use godwit_options::is_path_volume;
 use godwit_protocol::Hash;
 use godwit_protocol::bounded::{List, Text};
 
+use super::fleets::FleetStep;
 use super::plan::{Plan, Step};
 use super::{ApplyFlags, of_service};
 use crate::terminal::error::CliError;
@@ -41,7 +42,7 @@ impl Plan<'_> {
                 }
                 continue;
             };
-            if step.old.is_some() || step.fleet.as_ref().is_some_and(|fleet| fleet.old.is_some()) {
+            if step.old.is_some() || step.fleet.as_ref().is_some_and(FleetStep::has_predecessor) {
                 continue;
             }
             for mount in &container.mounts {

@@ -129,7 +129,7 @@ impl Step<'_> {
         let is_left = stopping.is_empty() && volume.was_copied && !volume.has_changed && volume.users.is_empty();
         volume.users.retain(|user| stopping.iter().all(|one| one.name != *user));
         if let Some(directory) = volume.directory.as_ref().filter(|_| is_left) {
-            return Ok(InDocker::CopiedBefore(format!("tar -cC {directory} . | godwit volume import {name}")));
+            return Ok(InDocker::CopiedBefore(format!("tar --xattrs -cC {directory} . | godwit volume import {name}")));
         }
         if !is_admin(api).await? {
             let reason = "Docker has a volume of that name, which only an admin may copy";

@@ -235,6 +235,11 @@ fn row(slot: &SlotView, action: Action) -> ProjectChange {
 }
 
 impl FleetStep {
+    /// Whether the service runs in the mesh already, as a fleet or as single containers.
+    pub const fn has_predecessor(&self) -> bool {
+        self.old.is_some() || !self.replaced.is_empty()
+    }
+
     /// Whether this run gives the members new processes.
     pub fn renews(&self) -> bool {
         self.old.is_none() || self.restart || self.changed.as_ref().is_some_and(|changed| changed.restarts)
