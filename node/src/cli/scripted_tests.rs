@@ -143,6 +143,7 @@ async fn a_reboot_fails_if_it_has_restarted_a_container_or_left_a_site_out() {
                 "reboots" => json!({ "sites": [site], "notes": [] }),
                 "drain" => json!({ "on": false, "finished": true, "outcomes": outcomes, "connections": [] }),
                 "sites" => json!(fake::sites()),
+                "containers" => json!(fake::containers()),
                 _ => json!([]),
             })
         }

@@ -13,6 +13,7 @@ use godwit_project::terminal::error::CliError;
 use godwit_project::terminal::input;
 use godwit_project::terminal::output::Out;
 use godwit_protocol::Millis;
+use godwit_protocol::container::Kind;
 use godwit_protocol::record::membership::Role;
 use godwit_protocol::record::reboot::MAX_TIMEOUT;
 use reqwest::Method;
@@ -104,11 +105,18 @@ pub async fn reboot(api: &ApiClient, args: RebootArgs, out: Out) -> Result<(), C
 
 /// Names the containers that have lost their memory, because their site has stopped them for its reboot.
 async fn restarted(api: &ApiClient, sites: &[RebootView]) -> Result<Option<String>, CliError> {
-    let mut names = Vec::new();
+    let (mut names, mut running) = (Vec::new(), api.get::<Vec<ContainerView>>(&["v1", "containers"], &[]).await?);
+    // The report also lists containers that were stopped before, and those that restart in any drain.
+    running.retain(|one| {
+        one.exit_code.is_none() && one.schedule.is_none() && !one.every_site && one.kind == Kind::Stateful
+    });
     for site in sites.iter().filter(|one| one.losses.is_some()) {
-        let outcomes = drain_report::read(api, Some(&site.site.to_string())).await?.outcomes;
-        let stopped = outcomes.into_iter().filter(|one| one.outcome == DrainOutcome::Stopped);
-        names.extend(stopped.map(|one| format!("{} at {}", one.name, site.name)));
+        let mut outcomes = drain_report::read(api, Some(&site.site.to_string())).await?.outcomes;
+        outcomes.retain(|one| {
+            matches!(one.outcome, DrainOutcome::Stopped | DrainOutcome::Stays)
+                && running.iter().any(|its| its.container == one.container)
+        });
+        names.extend(outcomes.iter().map(|one| format!("{} at {}", one.name, site.name)));
     }
     Ok((!names.is_empty()).then(|| format!("these were restarted, and have lost their memory: {}", names.join(", "))))
 }

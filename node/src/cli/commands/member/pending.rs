@@ -49,7 +49,7 @@ pub async fn decide(api: &ApiClient, id: &str, approves: bool, out: Out) -> Resu
 }
 
 /// `godwit member promote --auto`.
-pub async fn promote(api: &ApiClient, yes: bool, delivery: Delivery, out: Out) -> Result<(), CliError> {
+pub async fn promote(api: &ApiClient, yes: bool, mut delivery: Delivery, out: Out) -> Result<(), CliError> {
     let own = api.get::<StatusView>(&["v1", "status"], &[]).await?.operator;
     let candidates: Vec<SiteView> = match api.get(&["v1", "validators", "candidates"], &[]).await {
         // A site of an older release lacks the route.
@@ -71,19 +71,22 @@ pub async fn promote(api: &ApiClient, yes: bool, delivery: Delivery, out: Out) -
         }
     }
     let proposed: Vec<ProposalView> = api.post(&["v1", "validators", "promote"], &()).await?;
-    let mut outcomes = Vec::new();
+    let (mut outcomes, mut verdict) = (Vec::new(), Ok(()));
     for proposal in proposed {
         let outcome = delivery.await_end(api, proposal, out).await?;
-        delivery.judge(&outcome)?;
+        verdict = verdict.and(delivery.judge(&outcome));
+        // The later ones are proposed already, and would wait for the same validators.
+        delivery.no_wait |= outcome.state == ProposalState::Pending;
         outcomes.push(outcome);
     }
     if out.json || outcomes.is_empty() {
-        return out.show(&outcomes, |_| "the mesh has enough validators\n".to_owned());
+        return out.show(&outcomes, |_| "the mesh has enough validators\n".to_owned()).and(verdict);
     }
     for outcome in outcomes {
         out.text(&state_text(&ProposalView { what: without_count(&outcome.what).to_owned(), ..outcome }))?;
     }
     let members = members(api).await?;
     let validators = members.members.iter().filter(|member| member.role == Role::Validator).count();
-    out.text(&format!("the mesh has {validators} validator(s), of which {} must agree\n", members.approvals_needed))
+    out.text(&format!("the mesh has {validators} validator(s), of which {} must agree\n", members.approvals_needed))?;
+    verdict
 }

@@ -71,17 +71,8 @@ pub async fn join(args: &JoinArgs, config: Option<&Path>, out: Out) -> Result<()
     if args.no_vote {
         files.set(&[("vote", "false".to_owned())])?;
     }
-    let earlier = UnfinishedJoin::read(&files.config).ok().flatten();
-    let earlier = earlier.filter(|its| parse(&its.token).is_ok_and(|its| its.body.mesh == signed.body.mesh));
     let wanted = UnfinishedJoin { token, name: args.site.name.clone(), role: args.role, independent: args.independent };
-    let role = match (enter(&mut files, &wanted, &args.site, out).await, earlier) {
-        // Only the invitation that has admitted a site gets it the answer.
-        (Err(error), Some(earlier)) if is_already_member(&error) => {
-            out.remark("an earlier invitation has admitted this site: finishing that `godwit join`");
-            enter(&mut files, &earlier, &args.site, out).await.map_err(|_| error)?
-        }
-        (entered, _) => entered?,
-    };
+    let role = enter_by_any(&mut files, &wanted, &args.site, is_already_member, out).await?;
     launch(&files.file, &files.config, &args.site, role != Role::Observer, out).await
 }
 
@@ -94,7 +85,7 @@ pub(super) async fn finish(
 ) -> Result<(), CliError> {
     out.remark("this machine has begun to join a mesh: finishing that `godwit join`");
     begun.name = site.name.clone().or(begun.name);
-    let role = enter(&mut files, &begun, site, out).await.map_err(|error| {
+    let role = enter_by_any(&mut files, &begun, site, |_| true, out).await.map_err(|error| {
         let first = error.remedy().map(|remedy| format!("{remedy}. ")).unwrap_or_default();
         CliError::Input {
             what: "finish this machine's `godwit join`".to_owned(),
@@ -114,13 +105,38 @@ fn parse(token: &str) -> Result<Signed<Invitation>, CliError> {
     Ok(signed)
 }
 
+/// As [`enter`]. After an error that `goes_on` accepts, it tries the mesh's earlier invitations, since only the one that has
+/// admitted a site gets it the answer.
+async fn enter_by_any(
+    files: &mut SiteFiles,
+    wanted: &UnfinishedJoin,
+    site: &SiteArgs,
+    goes_on: fn(&CliError) -> bool,
+    out: Out,
+) -> Result<Role, CliError> {
+    let error = match enter(files, wanted, site, out).await {
+        Err(error) if goes_on(&error) => error,
+        entered => return entered,
+    };
+    let mesh = parse(&wanted.token)?.body.mesh;
+    let mut earlier = unfinished::read(&files.config)?;
+    earlier.retain(|one| one.token != wanted.token && parse(&one.token).is_ok_and(|its| its.body.mesh == mesh));
+    for one in earlier {
+        out.remark("trying the invitation of an earlier `godwit join`");
+        if let Ok(role) = enter(files, &one, site, out).await {
+            return Ok(role);
+        }
+    }
+    Err(error)
+}
+
 /// Has the site admitted, and writes its files. Returns its role.
 async fn enter(files: &mut SiteFiles, wanted: &UnfinishedJoin, site: &SiteArgs, out: Out) -> Result<Role, CliError> {
     let signed = parse(&wanted.token)?;
     let (invitation, role) = (&signed.body, wanted.role.unwrap_or(signed.body.role));
     check_not_held(&files.config)?;
     let (key, member) = files.identity(&SiteArgs { name: wanted.name.clone(), ..site.clone() }, role, out)?;
-    wanted.record(&files.config)?;
+    unfinished::record(&files.config, wanted)?;
     let id = member.site;
     let secret = SigningKey::from_bytes(&invitation.secret.0);
     let independent = wanted.independent || operator::key_path(&files.config.key).exists();

@@ -12,7 +12,7 @@ use godwit_protocol::record::membership::Role;
 use serde::{Deserialize, Serialize};
 
 /// The arguments of `godwit join` that the configuration does not keep.
-#[derive(Deserialize, Serialize)]
+#[derive(Clone, Deserialize, Serialize)]
 pub(super) struct UnfinishedJoin {
     /// The invitation, which is a secret.
     pub token: String,
@@ -25,22 +25,24 @@ pub(super) fn path(config: &Config) -> PathBuf {
     config.key.with_file_name("unfinished-join.json")
 }
 
-impl UnfinishedJoin {
-    pub fn read(config: &Config) -> Result<Option<Self>, CliError> {
-        if config.genesis.exists() {
-            return Ok(None);
-        }
-        json::read(&path(config)).map_err(CliError::file("read", path(config)))
+/// The joins that were begun, the latest first. Any of their invitations may have admitted the site.
+pub(super) fn read(config: &Config) -> Result<Vec<UnfinishedJoin>, CliError> {
+    if config.genesis.exists() {
+        return Ok(Vec::new());
     }
+    json::read(&path(config)).map(Option::unwrap_or_default).map_err(CliError::file("read", path(config)))
+}
 
-    /// Writes nothing at a site that has a genesis, since `up` founds no mesh there.
-    pub fn record(&self, config: &Config) -> Result<(), CliError> {
-        if config.genesis.exists() {
-            return Ok(());
-        }
-        let write = || godwit_file::write(&path(config), serde_json::to_vec(self)?, WriteOptions::DURABLE.mode(0o600));
-        write().map_err(CliError::file("write", path(config)))
+/// Writes nothing at a site that has a genesis, since `up` founds no mesh there.
+pub(super) fn record(config: &Config, latest: &UnfinishedJoin) -> Result<(), CliError> {
+    if config.genesis.exists() {
+        return Ok(());
     }
+    let mut all = read(config).unwrap_or_default();
+    all.retain(|earlier| earlier.token != latest.token);
+    all.insert(0, latest.clone());
+    let write = || godwit_file::write(&path(config), serde_json::to_vec(&all)?, WriteOptions::DURABLE.mode(0o600));
+    write().map_err(CliError::file("write", path(config)))
 }
 
 pub(super) fn forget(config: &Config) {

@@ -16,8 +16,7 @@ use godwit_protocol::record::membership::Role;
 use godwit_protocol::version::NEWEST_RULES;
 
 use super::files::SiteFiles;
-use super::unfinished::{self, UnfinishedJoin};
-use super::{SiteArgs, departure, join, launch};
+use super::{SiteArgs, departure, join, launch, unfinished};
 use crate::cli::founding::{DEFAULT_CLOCK_BOUND_MS, DEFAULT_RANGE};
 
 /// Arguments of `godwit up`.
@@ -45,7 +44,7 @@ pub struct UpArgs {
 /// `godwit up`.
 pub async fn up(args: &UpArgs, config: Option<&Path>, out: Out) -> Result<(), CliError> {
     let files = SiteFiles::configure(&args.site, config, out)?;
-    if let Some(begun) = UnfinishedJoin::read(&files.config)? {
+    if let Some(begun) = unfinished::read(&files.config)?.into_iter().next() {
         if args.mesh.is_none() {
             return join::finish(files, begun, &args.site, out).await;
         }
