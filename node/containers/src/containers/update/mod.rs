@@ -254,7 +254,10 @@ impl<E: Engine> Containers<E> {
     /// Takes the volumes and the log from the new container, and removes it. That precedes any write: it may have filled the disk.
     async fn remove_trial(&self, container: ContainerId, entry: &mut UpdateEntry) -> Result<(), ErrorKind> {
         let aside = self.engine.find_aside(container).await?;
-        let trial = self.find(container).await?.filter(|found| aside.is_some() || found.id != entry.old.id);
+        // After a prune the old container has another id, and the same layer.
+        let is_old =
+            |found: &Container| found.id == entry.old.id || found.upper.is_some() && found.upper == entry.old.upper;
+        let trial = self.find(container).await?.filter(|found| aside.is_some() || !is_old(found));
         if let Some(trial) = &trial {
             self.kill(container, trial).await?;
         }

@@ -155,11 +155,15 @@ impl DockerRuntime {
             return;
         }
         let _turn = self.repairs.network.lock().await;
-        if !BridgePorts::has_bridge()
-            && !self.has_failed(NETWORK)
-            && let Err(cause) = self.ensure_network().await
-            && self.note_failure(NETWORK, &cause)
-        {
+        if BridgePorts::has_bridge() || self.has_failed(NETWORK) {
+            return;
+        }
+        let cause = match self.ensure_network().await {
+            Ok(()) if BridgePorts::has_bridge() => return,
+            Ok(()) => ErrorKind::Network("Docker has the network, but its bridge is gone: restart Docker".into()),
+            Err(cause) => cause,
+        };
+        if self.note_failure(NETWORK, &cause) {
             tracing::warn!(%cause, "cannot create the mesh's network again");
         }
     }
