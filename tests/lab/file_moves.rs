@@ -4,6 +4,7 @@ use anyhow::{Result, ensure};
 use godwit_tests::application::{cases, import};
 use godwit_tests::events::Moment;
 use godwit_tests::genesis::{self, Settings};
+use godwit_tests::lab::OWN_DISKS;
 use godwit_tests::view::Offered;
 use godwit_tests::wait::LONG;
 use godwit_tests::{Lab, Mesh, Node};
@@ -232,10 +233,11 @@ fn kill(node: &Node) -> Result<()> {
 fn survives(runs: bool, steps: &[(&str, Side, Moment)], fault: fn(&Node) -> Result<()>) -> Result<()> {
     let settings = Settings::for_tests();
     let all = [settings.clone(), settings.clone(), settings.with("engine", "runc")];
-    let sites = Sites::of(Mesh::joined_in_lab(&[], &all)?)?;
+    let sites = Sites::of(Mesh::joined_in_lab(&OWN_DISKS, &all)?)?;
     let mesh = &sites.0;
     mesh.has_validators(3)?;
     sites.says("run db --site s2; at db 'head -c 8M /dev/urandom >/d/big; md5sum /d/big >/sum'", "")?;
+    mesh.nodes.iter().try_for_each(|node| node.site().sync())?;
     let cases = steps.iter().flat_map(|step| [(Side::Source, *step), (Side::Target, *step)]);
     for (round, (victim, (step, seen_by, moment))) in cases.enumerate() {
         let source = mesh.named(&mesh.node(1).container("db")?.owner_name)?;
