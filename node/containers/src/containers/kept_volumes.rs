@@ -86,8 +86,12 @@ pub fn sweep_kept_volumes(state: &Path) {
 
 /// The name under which the volume at a mount point outlives its container, if it does.
 pub fn kept_name(deploy: &Deploy, at: &str) -> Option<String> {
-    let derived = |prefix| format!("{prefix}.{}", Hash::of_parts("godwit/volume", &[at.as_bytes()]).short());
-    deploy.volume_named_at(at).cloned().or_else(|| deploy.options.volume_prefix.as_ref().map(derived))
+    deploy.volume_named_at(at).cloned().or_else(|| Some(unnamed_volume(deploy.options.volume_prefix.as_ref()?, at)))
+}
+
+/// The name under which the volume at a mount point is kept, if its container has this `volume_prefix` and no name for it.
+pub fn unnamed_volume(prefix: &str, at: &str) -> String {
+    format!("{prefix}.{}", Hash::of_parts("godwit/volume", &[at.as_bytes()]).short())
 }
 
 /// Moves one scope's kept volumes into another's. A volume whose name is taken there gets the present time as a suffix.

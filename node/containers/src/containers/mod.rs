@@ -69,7 +69,7 @@ use godwit_deadline::scaled;
 use godwit_protocol::{Address, ContainerId, Millis};
 pub use hooks::LEFT_TO_HOOK;
 pub use kept_volumes::{
-    KEPT, keep_unnamed_volumes, kept_name, kept_volumes_dir, merge_kept_volumes, sweep_kept_volumes,
+    KEPT, keep_unnamed_volumes, kept_name, kept_volumes_dir, merge_kept_volumes, sweep_kept_volumes, unnamed_volume,
 };
 pub use name_servers::NameServers;
 use parking_lot::{Mutex, MutexGuard};

@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use godwit_api::view::{DockerContainerView, DockerMountView, is_anonymous_in_docker};
+use godwit_containers::containers::unnamed_volume;
 use godwit_options::is_path_volume;
-use godwit_protocol::Hash;
 use godwit_protocol::bounded::{List, Text};
 
 use super::fleets::FleetStep;
@@ -158,9 +158,4 @@ impl Step<'_> {
         }
         Ok(())
     }
-}
-
-/// The name of the kept volume that a new container takes for a path at which it has no named one.
-fn unnamed_volume(container: &str, path: &str) -> String {
-    format!("{container}.{}", Hash::of_parts("godwit/volume", &[path.as_bytes()]).short())
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use godwit_api::view::{ChangeOutcome, ContainerView, DockerContainerView, DockerSwitch, LogItem, VolumeView};
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::containers::{containers_of, is_admin};
 use super::execute::{CREATING, NO_CHECK, await_condition, execute, exited};
@@ -183,11 +183,13 @@ pub(super) async fn take_over(
     let (waves, before) = (waves(project, &plan.in_docker), volume_names(api, out, |_| true).await?);
     let listen = |kind| signal(kind).map_err(|source| CliError::Io { what: "listen for signals".to_owned(), source });
     let (mut interrupt, mut terminate) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
+    let hung_up = tokio::spawn(discard_output_at(listen(SignalKind::hangup())?));
     eprintln!("note: if this command is killed, `godwit down` and `docker compose start` bring the project back");
     let interrupted = async {
         tokio::select! {
             _ = interrupt.recv() => {}
             _ = terminate.recv() => {}
+            _ = hung_up => {}
         }
         drop(CREATING.write().await);
         Err(CliError::Verdict("interrupted".to_owned()))
@@ -235,6 +237,14 @@ pub(super) async fn take_over(
         );
     }
     Err(failure)
+}
+
+/// Waits for the loss of the terminal, after which printing to it would panic.
+async fn discard_output_at(mut hangup: Signal) -> std::io::Result<()> {
+    hangup.recv().await;
+    let null = std::fs::File::options().write(true).open("/dev/null")?;
+    nix::unistd::dup2_stdout(&null)?;
+    Ok(nix::unistd::dup2_stderr(&null)?)
 }
 
 async fn give_back(api: &ApiClient, project: &Project, waves: &[Vec<String>], out: Out) -> Result<(), CliError> {
