@@ -13,7 +13,6 @@ fn a_container_that_has_never_moved_resumes_with_its_memory_after_a_loss_of_powe
     let (owner, gateway) = (mesh.node(1), mesh.node(3));
     let load = Load::new("counter", 16).with("--on-site-loss", "resume").with("--memory-reservation", "1m");
     let (_, workload) = mesh.deploy(owner, gateway, &load)?;
-    owner.site().sync()?;
     workload.acknowledge(7)?;
     let (before, standby) = (workload.remember()?, mesh.fresh_standby(gateway, "counter")?);
     mesh.until("the standby keeps room for the container's use", LONG, |_| {

@@ -42,7 +42,6 @@ pub fn a_boot_keeps_synced_writes_and_a_projects_order_and_repeats_no_finished_c
     owner.site().shell(&MAKE_IMAGE.replace("which ", "which sync touch "))?;
     owner.put("/tmp/boot.yaml", PROJECT.as_bytes())?;
     says(mesh, DEPLOY, "boot-app created")?;
-    owner.site().sync()?;
     for name in ["written", "quiet"] {
         owner.say(&["update", name, "--on-site-loss", "resume", "--checkpoint-every", "1h"])?;
     }

@@ -46,7 +46,6 @@ fn play(database: &Database) -> Result<()> {
     let (node, name) = (mesh.node(2), database.recipe.name);
     node.site().lab().injects_faults();
     let application = Application::deploy_with(&mesh, node, mesh.node(1), database.recipe, &["--restart", "always"])?;
-    node.site().sync()?;
     let connect = || {
         mesh.until("it answers", LONG, |_| {
             let mut client = application.connect()?;

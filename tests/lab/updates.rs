@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use godwit_tests::genesis::Settings;
+use godwit_tests::lab::OWN_DISKS;
 use godwit_tests::wait::LONG;
 use godwit_tests::{Lab, Mesh, Node};
 use serde_json::{Value, json};
@@ -46,7 +47,7 @@ fn words(line: &str) -> Vec<&str> {
 /// The first site has Docker and the images.
 fn sites(engines: &[&str]) -> Result<Mesh> {
     let settings: Vec<_> = engines.iter().map(|engine| Settings::usual().with("engine", *engine)).collect();
-    let mesh = Mesh::joined_in_lab(&[], &settings)?;
+    let mesh = Mesh::joined_in_lab(&OWN_DISKS, &settings)?;
     mesh.node(1).site().shell(IMAGES)?;
     Ok(mesh)
 }
@@ -244,6 +245,8 @@ fn survives_a_kill_at_each_step(engine: &str) -> Result<()> {
     let mesh = sites(&["docker", engine])?;
     let (home, owner) = (mesh.node(1), mesh.node(2));
     deploy(home, "web", "--site s2 -p 8080:80")?;
+    // The marks in its volumes must outlast the power cuts.
+    owner.site().sync()?;
     let faults = STEPS.map(|step| (step, false)).into_iter().chain([3, 5, 6].map(|index| (STEPS[index], true)));
     let mut tag = String::new();
     for (round, ((image, step), loses_power)) in faults.enumerate() {

@@ -302,7 +302,7 @@ impl Site {
         run(self.command("sh").args(["-euc", script])).with_context(|| format!("in site {}", self.name))
     }
 
-    /// Syncs its disk. Docker syncs no image, so a [power cut](Lab::power_off) would damage one that has just been loaded.
+    /// Syncs its disk. Docker syncs no image, so a [power cut](Lab::power_off) would damage one that the test has just loaded.
     ///
     /// # Errors
     /// When the site is off.
@@ -380,7 +380,7 @@ impl Site {
         format!("10.99.0.{}", &self.name[1..])
     }
 
-    /// Copies a file into the site.
+    /// Copies a file into the site, where it outlasts a power cut.
     ///
     /// # Errors
     /// When it cannot be read here or written there.
@@ -393,6 +393,6 @@ impl Site {
         let status = child.wait().context("wait")?;
         written.with_context(|| format!("write {path} in site {}", self.name))?;
         anyhow::ensure!(status.success(), "write {path} in site {}: {status}", self.name);
-        Ok(())
+        if self.lab.0.has_disks { self.sync() } else { Ok(()) }
     }
 }

@@ -10,6 +10,7 @@ mod standbys;
 
 use anyhow::{Result, ensure};
 use godwit_tests::genesis::Settings;
+use godwit_tests::lab::OWN_DISKS;
 use godwit_tests::mesh::Load;
 use godwit_tests::wait::LONG;
 use godwit_tests::workload::Memory;
@@ -98,9 +99,9 @@ fn long_timeout_settings() -> Settings {
 }
 
 fn runc_mesh(sites: usize) -> Result<Mesh> {
-    Mesh::in_lab(sites, &["--no-engine"], &runc_settings())
+    Mesh::in_lab(sites, &[&["--no-engine"][..], &OWN_DISKS[..]].concat(), &runc_settings())
 }
 
 fn docker_mesh() -> Result<Mesh> {
-    Mesh::in_lab(4, &[], &Settings::usual())
+    Mesh::in_lab(4, &OWN_DISKS, &Settings::usual())
 }

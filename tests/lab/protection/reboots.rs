@@ -2,7 +2,6 @@
 
 use anyhow::{Context, Result, ensure};
 use godwit_tests::genesis::Settings;
-use godwit_tests::lab::OWN_DISKS;
 use godwit_tests::mesh::Load;
 use godwit_tests::wait::LONG;
 use godwit_tests::workload::IMAGE;
@@ -33,9 +32,8 @@ fn keeps_newer_files_aside(Scene { mesh, owner, .. }: &Scene) -> Result<()> {
 
 #[test]
 fn a_rebooted_owner_restarts_from_a_writable_layer_that_is_newer_than_the_checkpoint() -> Result<()> {
-    let mesh = Mesh::in_lab(4, &OWN_DISKS, &Settings::usual())?;
+    let mesh = docker_mesh()?;
     let scene = Scene::new(&mesh, &small(), RARELY)?;
-    scene.owner.site().sync()?;
     scene.write()?;
     reboot(&scene, scene.fourth(), "true")?;
     scene.answers()?;

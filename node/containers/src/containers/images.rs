@@ -8,7 +8,8 @@ use godwit_protocol::ImageId;
 
 use super::Containers;
 use crate::ErrorKind;
-use crate::disk::tree_size;
+use crate::blocking::on_thread;
+use crate::disk::{self, tree_size};
 use crate::engine::Engine;
 use crate::image::book::{Arrival, ImageBook, Room};
 
@@ -85,7 +86,16 @@ impl<E: Engine> Containers<E> {
         book.images().remove(&image);
         book.note(image, Arrival::Received, Vec::new());
         book.save().await;
-        self.with_room(|| self.engine.load_image(image, dir.clone())).await
+        self.with_room(|| self.engine.load_image(image, dir.clone())).await?;
+        self.sync_engine().await
+    }
+
+    /// Syncs the engine's storage. An engine records an image or a container before its files are on the disk, so a power cut would
+    /// leave one with empty files, which no later pull repairs.
+    pub(super) async fn sync_engine(&self) -> Result<(), ErrorKind> {
+        let mut directories = self.engine.storage().unwrap_or_else(|| vec![self.config.state.clone()]);
+        directories.retain(|directory| directory.exists());
+        on_thread(move || disk::sync(&directories)).await
     }
 
     pub(super) async fn save_held(&self, image: ImageId, dir: PathBuf) -> Result<(), ErrorKind> {
@@ -131,6 +141,7 @@ impl<E: Engine> Containers<E> {
         }
         let image = image_of(&brought);
         if present.iter().all(|known| known.image != image) {
+            self.sync_engine().await?;
             book.images().remove(&image);
         } else if !book.images().contains_key(&image) {
             return Ok(brought);

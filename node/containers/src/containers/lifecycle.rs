@@ -54,6 +54,7 @@ impl<E: Engine> Containers<E> {
         };
         let started = async {
             let found = is_adopted.and(found)?;
+            self.sync_engine().await?;
             match spec.deploy.options.host.schedule {
                 Some(_) => {
                     self.note_member_layer(&spec).await.and_then(|()| self.set_stopped_flag(spec.deploy.container, 0))

@@ -103,7 +103,10 @@ impl<E: Engine> Containers<E> {
             (UpdateStep::Begin(_), Some(_)) => Err(ErrorKind::Unsupported("its last update has not ended".into())),
             (UpdateStep::Install(spec), Some(entry)) if entry.intent.restarts => self.replace(entry, &spec).await,
             (UpdateStep::Install(spec), Some(_)) => self.adjust(&spec).await,
-            (UpdateStep::Pass, Some(entry)) => self.enter_phase(container, entry, UpdatePhase::Passed).await,
+            (UpdateStep::Pass, Some(entry)) => {
+                self.sync_engine().await?;
+                self.enter_phase(container, entry, UpdatePhase::Passed).await
+            }
             (UpdateStep::Undo, Some(entry)) => self.undo(container, entry).await,
             (UpdateStep::Close, Some(entry)) if entry.phase == UpdatePhase::Passed => {
                 self.remove_previous(container, &entry).await.and_then(|()| journal.close())
