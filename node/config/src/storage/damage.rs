@@ -94,29 +94,27 @@ pub fn check_side_files(data: &Path) {
         drop(report_once(data, "`archives.json` was damaged: the site learns the mesh's archives again", &why));
     }
     // These files are replaced by their most cautious value, because a site grants more without them.
-    for (name, value, loss) in [
-        (FORGOT, UNDATED.0, "a validator abstains until the next block"),
+    for (name, format, value, loss) in [
+        (FORGOT, Format::Number, UNDATED.0.to_string(), "a validator abstains until the next block"),
         (
             layout::LONGEST_LEASE,
-            LEASE_MAX.0,
+            Format::Number,
+            LEASE_MAX.0.to_string(),
             "a validator approves no takeover until the longest possible lease has ended",
         ),
+        (
+            layout::INHERITED,
+            Format::Json,
+            "{}".to_owned(),
+            "containers from before the upgrade get only what the settings grant",
+        ),
     ] {
-        if let Ok(Some(why)) = flaw(&data.join(name), Format::Number)
+        if let Ok(Some(why)) = flaw(&data.join(name), format)
             && let Err(error) = report(data, &format!("`{name}` was damaged: {loss}"), &why)
                 .and_then(|_| godwit_file::write(&data.join(name), format!("{value}\n"), WriteOptions::DURABLE))
         {
             warn!(%error, "cannot replace {name}");
         }
-    }
-    // Without this file the site would inherit the containers that were deployed after its upgrade.
-    let name = layout::INHERITED;
-    let summary = format!("`{name}` was damaged: containers from before the upgrade get only what the settings grant");
-    if let Ok(Some(why)) = flaw(&data.join(name), Format::Json)
-        && let Err(error) =
-            report(data, &summary, &why).and_then(|_| godwit_file::write(&data.join(name), "{}", WriteOptions::DURABLE))
-    {
-        warn!(%error, "cannot replace {name}");
     }
 }
 
