@@ -196,5 +196,6 @@ fn a_stale_tag_undoes_no_release(mesh: &Mesh) -> Result<()> {
     mesh.until("s2 knows of the release", LONG, |_| says(second, "godwit history tag-app", "2 current"))?;
     says(second, apply, "tag-app unchanged")?;
     says(second, "! godwit update tag-app --image app", "is older than the image that runs")?;
-    says(second, &format!("{apply} --force-recreate; {version}"), "v2").map(drop)
+    says(second, &format!("{apply} --force-recreate; {version}"), "v2")?;
+    says(second, &format!("{apply} --dry-run"), "is older than the image that runs").map(drop)
 }

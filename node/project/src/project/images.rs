@@ -5,6 +5,7 @@ use std::io::ErrorKind;
 use std::process::Stdio;
 
 use godwit_api::error::Kind;
+use godwit_api::lasting::IMAGE_KEPT;
 use godwit_api::view::{Deploy, ImageList, ImageView, KeyLoss, PullImage, Revise, Revised, STALE_TAG};
 use godwit_options::build;
 use godwit_protocol::ImageId;
@@ -216,6 +217,7 @@ pub(super) async fn pull(
 ) -> Result<(), ApiError> {
     if let Some(image) = kept_image.filter(|_| has_stale_tag) {
         wanted.image = Text::clipped(&format!("sha256:{image}"));
+        wanted.options.labels.insert(IMAGE_KEPT.to_owned(), godwit_options::clock::now().0.to_string());
         return api.post_empty(CHECK, wanted).await;
     }
     let by_name = api.post_empty(CHECK, wanted).await;

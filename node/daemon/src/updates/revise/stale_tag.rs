@@ -4,7 +4,7 @@
 //! the previous image under the same name.
 
 use godwit_api::error::{ApiProblem, Kind};
-use godwit_api::lasting::IMAGE;
+use godwit_api::lasting::{IMAGE, IMAGE_KEPT};
 use godwit_api::revision::{ImageWish, RevisionDraft};
 use godwit_api::view::STALE_TAG;
 use godwit_containers::config::EngineKind;
@@ -81,7 +81,8 @@ impl Commands {
             return Ok(None);
         }
         let Some(own) = self.own_image(name.clone()).await.filter(|own| *own != present) else { return Ok(None) };
-        if !self.is_stale((&name, own), present, history).await {
+        let kept_at = draft.present.options.labels.get(IMAGE_KEPT).and_then(|time| time.parse().ok()).map(Time);
+        if !self.is_stale((&name, own), (present, kept_at), history).await {
             return Ok(None);
         }
         let reason = format!("{STALE_TAG} {name} is older than the image that runs");
@@ -93,10 +94,17 @@ impl Commands {
         Ok(Some(format!("{reason}, which therefore stays; {remedy}")))
     }
 
-    async fn is_stale(&self, (name, own): (&str, ImageId), present: ImageId, history: &[PastImage]) -> bool {
+    async fn is_stale(
+        &self,
+        (name, own): (&str, ImageId),
+        (present, kept_at): (ImageId, Option<Time>),
+        history: &[PastImage],
+    ) -> bool {
         let is_change = |at: &usize| history[*at].image == present && (*at == 0 || history[at - 1].image != present);
         let (earlier, choice) = history.split_at((0..history.len()).rfind(is_change).unwrap_or(0));
         let (chosen_at, chosen_by) = choice.first().map_or((None, None), |its| (its.at, its.by));
+        // A container that was recreated with its image has its site as its home, which has not chosen that image.
+        let (chosen_at, chosen_by) = if kept_at.is_some() { (kept_at, None) } else { (chosen_at, chosen_by) };
         let (is_received, pulled) = {
             let book = self.context.runtime.image_book.images();
             let is_received = book.get(&present).is_some_and(|its| its.arrival == Arrival::Received);
