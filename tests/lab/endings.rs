@@ -21,7 +21,7 @@ pub fn a_kill_for_memory_a_crash_a_loop_and_a_failed_check_differ_from_a_stop(me
     docker.site().shell(IMPORT)?;
     let failure = deploy(docker, "looping", "--restart always", "exit 3").err().context("a crash counts as a start")?;
     ensure!(format!("{failure:#}").contains("exit code 3"), "{failure:#}");
-    deploy(docker, "short", "--memory 32m", "test ! -e /ran && touch /ran")?;
+    deploy(docker, "short", "--memory 32m", "test ! -e /ran && : >/ran")?;
     let failure = runc.say(&["start", "short"]).err().context("a crash counts as a start")?;
     ensure!(format!("{failure:#}").contains("exit code 1"), "{failure:#}");
     docker.say(&["rm", "short"])?;
