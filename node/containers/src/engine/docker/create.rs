@@ -52,7 +52,7 @@ impl DockerRuntime {
 
     /// The network is there, with the mesh's range, and the firewall lets it through.
     pub(super) async fn ensure_network(&self) -> Result<(), ErrorKind> {
-        let range = self.config.range;
+        let (range, _turn) = (self.config.range, self.repairs.network.lock().await);
         network::enable_forwarding()?;
         let mut found = self.find_network().await;
         // One that an earlier version has made, or an earlier mesh, is made again while no container knows it.

@@ -39,7 +39,8 @@ pub(super) struct Repairs {
     exits: Mutex<HashMap<String, Instant>>,
     /// Held by the task that repairs unasked.
     unasked: Arc<tokio::sync::Mutex<()>>,
-    network: tokio::sync::Mutex<()>,
+    /// Held while the mesh's network is looked for and created.
+    pub network: tokio::sync::Mutex<()>,
 }
 
 /// The key of a container in Docker's list.
@@ -151,10 +152,6 @@ impl DockerRuntime {
 
     /// Creates the mesh's network again, if a prune has removed it.
     async fn mend_network(&self) {
-        if BridgePorts::has_bridge() {
-            return;
-        }
-        let _turn = self.repairs.network.lock().await;
         if BridgePorts::has_bridge() || self.has_failed(NETWORK) {
             return;
         }
