@@ -33,6 +33,10 @@ impl Commands {
         }
         let _turn = self.binding.lock().await;
         let state = self.event_loop.core(|core| core.check_awake().map(|()| core.ledger.state().clone())).await??;
+        // The operator's next mandate restarts the site, and its containers then get that operator and not a list of sites.
+        if self.context.mandate().is_some_and(|mandate| state.is_void(&mandate)) {
+            return Ok(Next::Idle);
+        }
         let (mut failed, mut outcome) = (Vec::new(), Ok(Next::Idle));
         for &container in left.iter() {
             let Some(constraints) = self.narrowed(&state, &container) else { continue };

@@ -18,7 +18,9 @@ use crate::snapshot::Snapshot;
 impl Snapshot {
     /// A note for each operator whose containers are here without a budget, and for each that has ours and may not return their memory.
     pub(super) fn judge_agreements(&self, context: &SiteContext) -> Vec<Problem> {
-        let (state, Some(own)) = (&self.state, context.own_operator()) else { return Vec::new() };
+        let (state, Some(own)) = (&self.state, context.own_operator()) else {
+            return Vec::from_iter(self.kept_to_sites(context));
+        };
         let hosting = context.hosting(state);
         let mut guests = BTreeMap::<OperatorId, (Vec<String>, Budget)>::new();
         let mut hosts = BTreeMap::<OperatorId, Vec<String>>::new();
@@ -58,6 +60,30 @@ impl Snapshot {
             )
         });
         allow.chain(using).chain(self.open_fleets(context, own)).collect()
+    }
+
+    /// The note of a site without an operator, in a mesh with operators, whose containers the upgrade has kept to a list of sites.
+    fn kept_to_sites(&self, context: &SiteContext) -> Option<Problem> {
+        let state = &self.state;
+        if !state.has_operators() || !context.config.was_open_to_all {
+            return None;
+        }
+        let kept = state.containers().map(|(id, _)| *id).filter(|id| {
+            context.inherited.has(id)
+                && state.home(id).is_some_and(|home| home.site == self.me)
+                && state.constraints(id).is_some_and(|its| !its.sites.is_empty())
+        });
+        let names = Vec::from_iter(kept.map(|id| self.history.container(&id)));
+        (!names.is_empty()).then(|| {
+            tell(
+                format!("this site has no operator, so only the sites in their `--sites` may run {}", names.join(", ")),
+                format!(
+                    "run `godwit operator mandate {}` at the site with your operator key, and here the line that it prints; then \
+                     `godwit update NAME --sites any` lets each go to all of that operator's sites",
+                    self.history.site(&self.me)
+                ),
+            )
+        })
     }
 
     /// A note for each fleet from before the upgrade whose specification another operator's site may read.
