@@ -103,6 +103,8 @@ pub struct Config {
     /// The disk space of each tenant and each other operator, in bytes; zero is no limit.
     #[doc(hidden)]
     pub guest_disk: u64,
+    /// Whether `guest_disk_mb` is set. The default spares some containers, and a chosen limit none.
+    pub is_guest_disk_chosen: bool,
     /// The disk space that is set aside for the ledger, in bytes.
     #[doc(hidden)]
     pub ledger_reserve: u64,
@@ -334,6 +336,7 @@ impl Config {
                 ttl: Millis(layers.get("warm_ttl_ms", parse::integer(1_000, 86_400_000))?),
             },
             guest_disk: layers.get("guest_disk_mb", parse::integer(0_u64, 1 << 30))? << 20,
+            is_guest_disk_chosen: layers.is_given("guest_disk_mb"),
             ledger_reserve: layers.get("ledger_reserve_mb", parse::integer(0_u64, 1 << 20))? << 20,
             image_limit: Some(layers.get("image_limit_mb", parse::integer(0_u64, 1 << 30))? << 20)
                 .filter(|bytes| *bytes > 0),

@@ -144,8 +144,7 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
         is_own: Box::new(move |home| {
             let context = context.upgrade()?;
             // A site without an operator cannot tell guests from its owner's containers, so only a chosen limit applies to them.
-            let has_no_guests =
-                context.own_operator().is_none() && context.config.guest_disk == crate::disk::DEFAULT_LIMIT;
+            let has_no_guests = context.own_operator().is_none() && !context.config.is_guest_disk_chosen;
             Some(has_no_guests || context.has_operator_of(home))
         }),
     };

@@ -56,9 +56,6 @@ const LIMIT_REMEDY: &str = "delete files in its containers, or use `godwit rm`, 
 
 const FULL_REMEDY: &str = "the site's operator must free space on the disk of its data directory";
 
-/// The default of `guest_disk_mb`, in bytes. Any other limit is the operator's choice, and exempts nobody.
-pub const DEFAULT_LIMIT: u64 = 10_240 << 20;
-
 type OperatorTest = dyn Fn(&Home) -> Option<bool> + Send + Sync;
 
 /// The site's handles that the keeper needs.
@@ -83,6 +80,8 @@ pub struct DiskKeeper {
     data_dir: PathBuf,
     /// The limit of each account in bytes; zero is none.
     limit: u64,
+    /// Whether the operator has set the limit, which then exempts nobody.
+    is_limit_chosen: bool,
     reserve_bytes: u64,
     collector: Collector,
     pub set_aside: SetAside,
@@ -143,8 +142,8 @@ impl DiskKeeper {
         });
         let mut books: Books = books.unwrap_or_default();
         let saved = Mutex::new(serde_json::to_vec(&books).unwrap_or_default());
-        // An upgrade must stop no guest. A site that had a limit before has accounts.
-        let had_limit = !books.accounts.is_empty();
+        // An upgrade must stop no guest. A site that had a limit before has the setting, or accounts.
+        let had_limit = config.is_guest_disk_chosen || !books.accounts.is_empty();
         books.exempt.get_or_insert_with(|| {
             parts.ledger.borrow().containers().filter(|_| !had_limit).map(|(container, _)| *container).collect()
         });
@@ -152,6 +151,7 @@ impl DiskKeeper {
             parts,
             data_dir: config.data_dir.clone(),
             limit: config.guest_disk,
+            is_limit_chosen: config.is_guest_disk_chosen,
             reserve_bytes: config.ledger_reserve,
             collector: Collector::new(config),
             set_aside: SetAside::open(&config.data_dir),
@@ -221,7 +221,7 @@ impl DiskKeeper {
     }
 
     fn is_exempt(&self, container: &ContainerId) -> bool {
-        self.limit == DEFAULT_LIMIT && self.shared().books.exempt.as_ref().is_some_and(|all| all.contains(container))
+        !self.is_limit_chosen && self.shared().books.exempt.as_ref().is_some_and(|all| all.contains(container))
     }
 
     /// Names the guests at this site that have no limit.
@@ -235,7 +235,7 @@ impl DiskKeeper {
         let names = Vec::from_iter(exempt.map(|(_, known)| known.register.name.as_str()));
         (!names.is_empty()).then(|| Problem {
             problem: format!("these guests are older than the site's disk limit, and have none: {}", names.join(", ")),
-            remedy: Some("to limit them too, set `guest_disk_mb` to any value but its default".to_owned()),
+            remedy: Some("to limit them too, set `guest_disk_mb`".to_owned()),
         })
     }
 
