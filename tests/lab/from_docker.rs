@@ -121,7 +121,7 @@ const UNNAMED: &str = r#"mkdir whole; cd whole; label=com.docker.compose; echo h
     docker export $(docker create shell true) | docker import -c 'VOLUME /db' - declaring
     run() { service=$1 number=$2; shift 2; docker run -d --name whole-$service-$number --network none --stop-signal KILL \
         -l $label.project=whole -l $label.service=$service -l $label.container-number=$number "$@"; }
-    run db 1 declaring sh -c 'echo rows >/db/x; echo 1 >/etc/own; exec sleep infinity'
+    run db 1 declaring sh -c '[ -e /db/x ] || echo rows >/db/x; echo 1 >/etc/own; exec sleep infinity'
     for n in 1 2; do run web $n -v /data shell sh -c "echo replica $n >/data/x; exec sleep infinity"; done
     run job 1 -v /out shell sh -c 'echo result >/out/x'; docker wait whole-job-1
     run db 9 -l $label.oneoff=True shell sleep infinity
@@ -142,8 +142,11 @@ fn every_mount_comes_in_whole(site: &Node) -> Result<()> {
     let check = |script: &str, expected: &str| says(site, &format!("cd whole; {script}"), expected);
     says(site, UNNAMED, "")?;
     site.put("/tmp/whole/compose.yaml", WHOLE.as_bytes())?;
+    check("! godwit apply -p misspelt --from-docker", "has no container of a project with that name")?;
     check("! godwit apply --from-docker", "still runs whole-db-9")?;
     check("docker rm -f whole-db-9; ! godwit apply --from-docker", "would lack: /etc/own")?;
+    check("docker stop whole-db-1 whole-web-1 whole-web-2; ! godwit apply", "would lack: /etc/own")?;
+    check("docker start whole-db-1 whole-web-1 whole-web-2", "")?;
     let apply = "godwit apply --from-docker --leave-files";
     check(&format!("! N=1 {apply}"), "whole-web-2 at /data: the file has fewer replicas")?;
 

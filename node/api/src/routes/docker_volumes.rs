@@ -49,7 +49,7 @@ struct Extent {
     /// Also list the stopped containers, and those of `docker compose run`.
     #[serde(default)]
     all: bool,
-    /// Also look for the files that each running container has written outside its mounts.
+    /// Also look for the files that each container has written outside its mounts.
     #[serde(default)]
     files: bool,
 }

@@ -24,7 +24,7 @@ pub struct DockerContainerView {
     pub one_off: bool,
     /// Its volumes, and the binds that it can write.
     pub mounts: Vec<DockerMountView>,
-    /// On request, the first few files with data that it has written outside its mounts, if it runs.
+    /// On request, the first few files with data that it has written outside its mounts.
     pub files: Vec<String>,
 }
 

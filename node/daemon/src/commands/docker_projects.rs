@@ -34,7 +34,7 @@ impl Commands {
                 is_one_off: one_off,
                 mounts,
             } = one;
-            let files = match with_files && !stopped && !one_off {
+            let files = match with_files && !one_off {
                 true => project.layer_files(&name).await.map_err(|error| ApiProblem::failed(&error))?,
                 false => Vec::new(),
             };

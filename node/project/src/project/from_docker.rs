@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::StreamExt;
+use godwit_api::error::Kind;
 use godwit_api::view::{ChangeOutcome, ContainerView, DockerContainerView, DockerSwitch, LogItem, VolumeView};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
@@ -19,7 +20,7 @@ use super::{ApplyFlags, down, of_service};
 use crate::client::{ApiClient, volumes};
 use crate::compose::{Condition, Project};
 use crate::deployment::mounts::is_written_by;
-use crate::terminal::error::CliError;
+use crate::terminal::error::{ApiError, CliError};
 use crate::terminal::output::Out;
 
 /// The time for which the new containers must run without an exit. Most that cannot start have ended by then.
@@ -27,6 +28,9 @@ const SETTLING: Duration = Duration::from_secs(3);
 
 /// The most such times for which a service may restart, as while it waits for its database.
 const SETTLINGS_MAX: usize = 10;
+
+/// The way in for a project that `--from-docker` cannot take over.
+const BY_HAND: &str = "run `docker compose stop`, copy each volume with `godwit volume import`, and apply the file without `--from-docker`";
 
 /// The containers that the Docker of the command's site has for a project. They are the operator's, so a tenant has none.
 pub(super) async fn containers(
@@ -38,13 +42,25 @@ pub(super) async fn containers(
     if tenant.is_some() {
         return Ok(Vec::new());
     }
-    let files = (flags.from_docker || flags.dry_run) && !flags.leave_files;
-    let query = [("all", true.to_string()), ("files", files.to_string())];
-    // A site of an earlier release has no such answer, and its Docker may be down.
-    match api.get(&["v1", "projects", &project.name, "docker"], &query).await {
-        Err(error) if flags.from_docker => Err(error.into()),
-        found => Ok(found.unwrap_or_default()),
+    let is_new = containers_of(api, &project.name, None).await?.is_empty();
+    let query = [("all", true.to_string()), ("files", (is_new && !flags.leave_files).to_string())];
+    let found: Vec<DockerContainerView> = match api.get(&["v1", "projects", &project.name, "docker"], &query).await {
+        Ok(found) => found,
+        Err(error) if flags.from_docker => return Err(error.into()),
+        // A site of an earlier release lacks the route.
+        Err(ApiError::Refused(problem)) if matches!(problem.kind, Kind::NotFound | Kind::Forbidden) => Vec::new(),
+        Err(error) if is_new => return Err(error.into()),
+        // A project that runs in the mesh can be changed while this site's Docker is down.
+        Err(_) => Vec::new(),
+    };
+    if flags.from_docker && is_new && found.is_empty() {
+        return Err(CliError::Input {
+            what: format!("the project `{}`", project.name),
+            reason: "this site's engine is not Docker, or has no container of a project with that name".to_owned(),
+            remedy: format!("use Docker's machine and the name that `docker compose ls --all` shows; or {BY_HAND}"),
+        });
     }
+    Ok(found)
 }
 
 impl Plan<'_> {
@@ -60,12 +76,12 @@ impl Plan<'_> {
         let refusal =
             |reason: String, remedy: String| CliError::Input { what: format!("the project `{name}`"), reason, remedy };
         if self.tenant.is_some() && flags.from_docker {
-            let remedy = "stop it with `docker compose stop`, and apply the file without `--from-docker`".to_owned();
+            let remedy = BY_HAND.to_owned();
             return Err(refusal("a tenant cannot take a project over from Docker".to_owned(), remedy));
         }
         let running = Vec::from_iter(self.composed.iter().filter(|one| one.serves()).cloned());
         if running.is_empty() {
-            return Ok(());
+            return self.refuse_layer_files();
         }
         let names = listed(&running);
         let is_new = containers_of(api, name, None).await?.is_empty();
@@ -95,19 +111,7 @@ impl Plan<'_> {
             let reason = format!("`docker compose run` still runs {}, whose writes would be lost", listed(&one_offs));
             return Err(refusal(reason, "wait for its end, or stop it with `docker stop`".to_owned()));
         }
-        if let Some(one) = running.iter().find(|one| !one.files.is_empty() && !is_orphan(one)) {
-            let files = one.files.join(", ").replace(char::is_control, "?");
-            return Err(refusal(
-                format!(
-                    "Docker's {} has written files outside its mounts, which its successor would lack: {files}",
-                    one.name
-                ),
-                format!(
-                    "`docker diff {}` lists all. If it needs them, put them into a volume; otherwise pass `--leave-files`",
-                    one.name
-                ),
-            ));
-        }
+        self.refuse_layer_files()?;
         let mut stale = volume_names(api, out, |one| is_written_by(name, &one.name)).await?;
         stale.retain(|_| !flags.leave_volumes);
         if !stale.is_empty() {
@@ -131,6 +135,23 @@ impl Plan<'_> {
         }
         self.in_docker = running;
         Ok(())
+    }
+
+    /// Refuses to replace a container that has data outside its mounts. The site lists none after `--leave-files`.
+    fn refuse_layer_files(&self) -> Result<(), CliError> {
+        let is_replaced = |one: &DockerContainerView| self.steps.iter().any(|step| step.service.name == one.service);
+        let Some(one) = self.composed.iter().find(|one| !one.files.is_empty() && is_replaced(one)) else {
+            return Ok(());
+        };
+        let files = one.files.join(", ").replace(char::is_control, "?");
+        Err(CliError::Input {
+            what: format!("Docker's {}", one.name),
+            reason: format!("it has written files outside its mounts, which its successor would lack: {files}"),
+            remedy: format!(
+                "`docker diff {}` lists all. If it needs them, put them into a volume; otherwise pass `--leave-files`",
+                one.name
+            ),
+        })
     }
 
     /// A site's check passes over the ports and LAN addresses of Docker's containers of the same project.

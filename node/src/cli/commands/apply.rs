@@ -36,7 +36,7 @@ pub struct ApplyArgs {
     /// Take the project over from Docker Compose: stop its containers after all checks, and start them again after a failure
     #[arg(long)]
     pub from_docker: bool,
-    /// With --from-docker: go on without the files that Docker's containers have written outside their mounts
+    /// Go on without the files that Docker's containers have written outside their mounts
     #[arg(long)]
     pub leave_files: bool,
     /// Change the services at the sites that answer, and list the others and those that need them

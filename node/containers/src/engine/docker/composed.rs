@@ -1,23 +1,30 @@
 //! Finds the volumes, projects and images that a user of Docker has made, such as Compose. None is ever changed or removed.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bollard::errors::Error::DockerResponseServerError;
-use bollard::models::{ContainerSummary, ContainerSummaryStateEnum, MountPoint};
+use bollard::models::{ChangeType, ContainerSummary, ContainerSummaryStateEnum, MountPoint};
 use bollard::query_parameters::{
-    InspectContainerOptions, ListContainersOptionsBuilder, StartContainerOptions, StopContainerOptions,
+    ContainerArchiveInfoOptionsBuilder, InspectContainerOptions, ListContainersOptionsBuilder, StartContainerOptions,
+    StopContainerOptions,
 };
 use bollard::{API_DEFAULT_VERSION, Docker};
 use godwit_deadline::scaled;
 
 use super::LABEL_MESH;
 use crate::ErrorKind;
-use crate::blocking::{QUICK, TRANSFER, on_thread};
+use crate::blocking::{QUICK, TRANSFER};
 
 /// The most files of a container's layer that are named.
 const FILES_MAX: usize = 5;
+
+/// Docker's kind of change for a deleted file.
+const DELETED: ChangeType = ChangeType::_2;
+
+/// The bits of Go's file mode that mark anything but a regular file.
+const NOT_REGULAR: u32 = 0x8f28_0000;
 
 /// The directories whose files a program makes again, and Docker's own files.
 const SCRATCH: [&str; 9] = [
@@ -121,21 +128,35 @@ impl ComposedProject<'_> {
         self.list(&connect(self.0, QUICK).await?).await
     }
 
-    /// The first few files with content that a running container has written outside its mounts and its scratch directories.
+    /// The first few files with content that a container has written outside its mounts and its scratch directories. One that
+    /// Docker cannot describe counts too.
     pub async fn layer_files(&self, name: &str) -> Result<Vec<String>, ErrorKind> {
         let docker = connect(self.0, TRANSFER).await?;
         let found = docker.inspect_container(name, None::<InspectContainerOptions>).await?;
-        let Some(pid) = found.state.and_then(|state| state.pid).filter(|pid| *pid > 0) else { return Ok(Vec::new()) };
-        let mounted = Vec::from_iter(found.mounts.into_iter().flatten().filter_map(|mount| mount.destination));
-        let changes = docker.container_changes(name).await?.into_iter().flatten();
-        let has_data = move |path: &String| {
-            !is_scratch(Path::new(path))
-                && !mounted.iter().any(|mount| Path::new(path).starts_with(mount))
-                && std::fs::symlink_metadata(format!("/proc/{pid}/root{path}"))
-                    .is_ok_and(|its| its.is_file() && its.len() > 0)
-        };
-        let paths = BTreeSet::from_iter(changes.map(|change| change.path));
-        on_thread(move || Ok(paths.into_iter().filter(has_data).take(FILES_MAX).collect())).await
+        let mounted: Vec<String> =
+            found.mounts.unwrap_or_default().into_iter().filter_map(|mount| mount.destination).collect();
+        let changes = docker.container_changes(name).await?.unwrap_or_default();
+        let mut paths: Vec<PathBuf> =
+            changes.iter().filter(|change| change.kind != DELETED).map(|change| PathBuf::from(&change.path)).collect();
+        paths.sort();
+        let mut files = Vec::new();
+        for (index, path) in paths.iter().enumerate() {
+            let is_directory = paths.get(index + 1).is_some_and(|next| next.starts_with(path));
+            if is_directory || is_scratch(path) || mounted.iter().any(|mount| path.starts_with(mount)) {
+                continue;
+            }
+            let path = path.to_string_lossy().into_owned();
+            let options = ContainerArchiveInfoOptionsBuilder::new().path(&path).build();
+            match docker.get_container_archive_info(name, Some(options)).await {
+                Ok(its) if its.file_mode & NOT_REGULAR != 0 || its.size == 0 => {}
+                Err(DockerResponseServerError { status_code: 404, .. }) => {}
+                _ => files.push(path),
+            }
+            if files.len() == FILES_MAX {
+                break;
+            }
+        }
+        Ok(files)
     }
 
     /// Stops or starts those of its containers that have these names, side by side. Tries all, and returns the first error.
