@@ -96,7 +96,12 @@ impl GuestImages {
     /// Checks this site's image of a name that is not shared, or pulls it without a login.
     pub async fn obtain_public(self: &Arc<Self>, reference: &str, disk: Option<&GuestDisk>) -> Result<(), ApiProblem> {
         if !self.check_present(reference).await? {
+            let named = self.runtime.named_images().await.map_err(engine)?;
             let image = self.pull_anonymously(reference, disk).await?;
+            // Docker takes a registry's word for an id that it has, so such a pull proves nothing.
+            if named.iter().any(|other| other.image == image) {
+                return self.check_present(reference).await.map(drop);
+            }
             self.note(Finding::Public(image)).await;
         }
         Ok(())

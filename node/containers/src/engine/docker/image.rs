@@ -1,5 +1,6 @@
 //! Pulls Docker images, and exports and imports them as [image directories](crate::image).
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io::BufWriter;
 use std::os::unix::net::UnixStream;
@@ -32,10 +33,16 @@ pub(super) struct InspectedImage {
     pub(super) id: String,
     pub(super) config: ImageConfig,
     image: Layered,
-    names: usize,
+    names: Vec<String>,
     /// Its references by digest, in the registries from which it was pulled or to which it was pushed.
     digests: Vec<String>,
     size: u64,
+}
+
+/// A reference without its tag or digest.
+fn repository(reference: &str) -> &str {
+    let name = reference.split_once('@').map_or(reference, |(name, _)| name);
+    name.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')).map_or(name, |(name, _)| name)
 }
 
 impl DockerRuntime {
@@ -66,14 +73,17 @@ impl DockerRuntime {
         self.inspect_image(&name).await?.map(|seen| seen.image.image).ok_or(ErrorKind::ImageAbsent(name))
     }
 
-    /// Whether a registry serves one of an image's digests without a login. A tag would prove nothing: a local build can have any.
+    /// Whether each repository of an image's names serves its digest without a login. A tag would prove nothing, because a local
+    /// build can have any. Nor would one repository: Docker takes a registry's word for an id that it has.
     pub(super) async fn has_public_digest(&self, image: ImageId) -> Result<bool, ErrorKind> {
-        for digest in self.expect_image(image).await?.digests {
-            if self.docker.inspect_registry_image(&digest, None).await.is_ok() {
-                return Ok(true);
+        let InspectedImage { names, digests, .. } = self.expect_image(image).await?;
+        let mut unproved: BTreeSet<&str> = names.iter().chain(&digests).map(|name| repository(name)).collect();
+        for digest in &digests {
+            if unproved.contains(repository(digest)) && self.docker.inspect_registry_image(digest, None).await.is_ok() {
+                unproved.remove(repository(digest));
             }
         }
-        Ok(false)
+        Ok(unproved.is_empty() && !digests.is_empty())
     }
 
     pub(super) async fn find_named_image(&self, reference: &str) -> Result<Option<ImageId>, ErrorKind> {
@@ -98,10 +108,10 @@ impl DockerRuntime {
         // Names may have passed to or from the image since the caller listed them.
         let found = match &name {
             Some(name) => self.inspect_image(name).await?.filter(|found| found.image.image == image),
-            None => self.find_image(image).await?.filter(|found| found.names == 0),
+            None => self.find_image(image).await?.filter(|found| found.names.is_empty()),
         };
         let Some(found) = found else { return Ok(()) };
-        if found.names <= 1
+        if found.names.len() <= 1
             && let Some(other) = self.blobs().await?.and_then(|blobs| blobs.dependent_on(&found.id))
         {
             let reason =
@@ -183,7 +193,7 @@ impl DockerRuntime {
         Ok(Some(InspectedImage {
             id,
             config: found.config.unwrap_or_default(),
-            names: found.repo_tags.map_or(0, |names| names.len()),
+            names: found.repo_tags.unwrap_or_default(),
             digests: found.repo_digests.unwrap_or_default(),
             image: Layered { image: parsed, layers },
             size,
