@@ -194,7 +194,7 @@ fn a_lost_ephemeral_site_is_removed_with_its_every_site_member_and_stays_for_any
     let (lab, settings) = (Lab::up(3, &["--no-engine"])?, Settings::usual().with("engine", "runc"));
     let mut mesh = Mesh::up(Node::in_lab(&lab.site(1)), &settings)?;
     let first = mesh.node(1).clone();
-    let token = setup::invite(&first, &["--ephemeral", "--uses", "2"])?;
+    let token = setup::invite(&first, &["--ephemeral", "--uses", "2", "--commands"])?;
     for number in 2..=3 {
         let node = Node::in_lab(&lab.site(number));
         run(&mut setup::command(&node, &["join", &token], &settings)?)?;

@@ -50,6 +50,12 @@ fn one_invitation_admits_exactly_its_number_of_machines_until_it_is_revoked() ->
     refused(Err(failures.remove(0)), "was used already")?;
     ensure!(names(inviter)?.len() == 12, "{:?}", names(inviter)?);
 
+    mesh.until("only the inviter gives commands", LONG, |_| {
+        let sites: Vec<Value> = inviter.ask(&["sites"])?;
+        ensure!(sites.iter().filter(|site| site["gives_commands"] == true).count() == 1, "{sites:?}");
+        Ok(())
+    })?;
+
     let token = invite(inviter, &["--uses", "3"])?;
     join(&node(&dir, "early")?, &token)?;
     inviter.stop()?;
@@ -77,7 +83,7 @@ fn an_ephemeral_site_gets_no_vote_is_removed_after_a_silence_and_can_join_again(
     };
     mesh.has_validators(3)?;
     refused(invite(&founder, &["--ephemeral", "--role", "observer"]), "cannot be ephemeral")?;
-    let token = invite(&founder, &["--ephemeral", "--uses", "3"])?;
+    let token = invite(&founder, &["--ephemeral", "--uses", "3", "--commands"])?;
     join(&node(&dir, "permanent")?, &invite(&founder, &[])?)?;
     join(&node(&dir, "unstarted")?, &token)?;
     join(&spot, &token)?;

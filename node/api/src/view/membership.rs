@@ -90,7 +90,8 @@ pub struct Invite {
     #[serde(default)]
     #[schema(value_type = Option<u64>)]
     pub expires_ms: Option<Millis>,
-    /// Whether the new site may give commands to the operator's other sites; true by default.
+    /// Whether the new site may give commands to the operator's other sites. By default it may, unless the invitation has several
+    /// uses or is ephemeral.
     #[serde(default)]
     pub commands: Option<bool>,
 }

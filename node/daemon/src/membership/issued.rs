@@ -46,10 +46,12 @@ const fn once() -> usize {
 
 impl Issued {
     pub fn new(key: SiteId, terms: &InvitationTerms, expires: Time, by: Option<Actor>) -> Self {
+        // Such an invitation lies in a disk image or in user data, where many can read it.
+        let is_exposed = terms.ephemeral == Some(true) || terms.uses.is_some_and(|uses| uses > 1);
         Self {
             key,
             role: terms.role.unwrap_or(Role::Member),
-            commands: terms.commands.unwrap_or(true),
+            commands: terms.commands.unwrap_or(!is_exposed),
             expires,
             revoked: false,
             by,

@@ -47,7 +47,7 @@ function Invite() {
     const body = {
       role: fields.text("role"),
       expires_ms: fields.number("hours", HOUR_MS),
-      commands: fields.text("commands") !== "",
+      commands: fields.text("commands") === "" ? undefined : fields.text("commands") === "yes",
       uses: fields.number("uses") ?? 1,
       ephemeral: fields.text("ephemeral") !== "",
     };
@@ -64,6 +64,11 @@ function Invite() {
   const roles = [
     { value: "member", label: "Member: runs containers" },
     { value: "observer", label: "Observer: only follows the ledger" },
+  ];
+  const commands = [
+    { value: "", label: "Only if it is a single site that stays" },
+    { value: "yes", label: "Yes" },
+    { value: "no", label: "No" },
   ];
   const lifetimes = [
     { value: "1", label: "An hour" },
@@ -82,7 +87,7 @@ function Invite() {
       <NativeSelect name="hours" label="Valid for" data={lifetimes} />
       <NumberInput name="uses" label="Number of sites" defaultValue={1} min={1} max={1000} allowDecimal={false} />
       <Checkbox name="ephemeral" label="The new site never votes, and is removed after a silence" />
-      <Checkbox name="commands" label="The new site may command your other sites" defaultChecked />
+      <NativeSelect name="commands" label="The new site may command your other sites" data={commands} />
     </DialogButton>
   );
 }

@@ -32,6 +32,9 @@ pub struct InviteArgs {
     /// The new site may not deploy at the operator's other sites, drain them, or operate their containers
     #[arg(long)]
     pub no_commands: bool,
+    /// The new sites may do that although the invitation has several uses or is ephemeral, and so may whoever reads it
+    #[arg(long, conflicts_with_all = ["no_commands", "list", "revoke"])]
+    pub commands: bool,
     /// The number of sites that can join with it, as from a disk image or by cloud-init; at most 1000 [default: 1]
     #[arg(long, value_name = "N", conflicts_with_all = ["list", "revoke"])]
     pub uses: Option<usize>,
@@ -70,7 +73,7 @@ pub async fn invite(api: &ApiClient, args: &InviteArgs, out: Out) -> Result<(), 
     let invite = InvitationTerms {
         role: args.role,
         expires_ms: Some(args.expires),
-        commands: Some(!args.no_commands),
+        commands: (args.commands || args.no_commands).then_some(args.commands),
         uses: args.uses,
         ephemeral: args.ephemeral.then_some(true),
     };
