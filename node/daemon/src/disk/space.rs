@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use godwit_api::view::{DiskSpace, DiskView, Problem};
 use godwit_config::storage::layout::BACKUP_CACHE;
+use godwit_containers::engine::docker::image_copy_bytes;
 use godwit_containers::image::book::Room;
 use godwit_containers::traits::ProtectionOps;
 use godwit_deadline::scaled;
@@ -103,7 +104,9 @@ impl DiskKeeper {
         let containers = self.containers().await;
         let note = containers.is_none().then(|| "the engine does not answer, so its containers are missing".to_owned());
         let brought: u64 = self.parts.runtime.image_book.images().values().map(|one| one.bytes).sum();
-        let image_bytes = if self.collector.shares_engine { brought } else { 0 };
+        let storage = self.parts.runtime.storage().await.unwrap_or_default();
+        let copies = self.blocking(move |_| image_copy_bytes(&storage)).await;
+        let image_bytes = copies + if self.collector.shares_engine { brought } else { 0 };
         let files = EngineFiles { containers: containers.unwrap_or_default(), image_bytes };
         let parts = self.blocking(move |it| godwit_space::measure(&it.data_dir, &it.set_aside, &files)).await;
         self.parts.metrics.disk.set_parts(&parts);

@@ -8,6 +8,7 @@ use godwit_api::error::ApiProblem;
 use godwit_api::view::{DrainReport, HealthView, Problem, ProblemSeverity, ProblemView, ValidatorsView};
 use godwit_config::storage::layout::ENGINE;
 use godwit_containers::containers::recently_evicted;
+use godwit_containers::engine::docker::Exposure;
 use godwit_containers::{Check, State};
 use godwit_ledger::state::Auction;
 use godwit_net::{ALONE_PROBLEM, ALONE_REMEDY};
@@ -213,7 +214,19 @@ impl Snapshot {
         });
         let troubles = parts.context.sleep_troubles.lock().clone().into_iter();
         let troubles = troubles.map(|(id, (what, remedy))| (id, format!("{} {what}", name(&id)), remedy));
-        for (container, problem, remedy) in hooks.chain(losses).chain(troubles) {
+        let exposed = |part: Exposure| {
+            part.all(&parts.context.config.run_dir).into_iter().filter(|(id, _)| states.contains_key(id))
+        };
+        let unsheltered = exposed(Exposure::Files).map(|(id, why)| {
+            let remedy =
+                "free space, or mount Docker's disk at its data directory and not inside it; run no prune until then";
+            (id, format!("Docker's prunes can delete the files of {}: {why}", name(&id)), Some(remedy.to_owned()))
+        });
+        let uncopied = exposed(Exposure::Image).map(|(id, why)| Problem {
+            problem: format!("after `docker image prune --all`, {} may lack its image: {why}", name(&id)),
+            remedy: Some("free space with `godwit image prune`, or keep the image's archive".to_owned()),
+        });
+        for (container, problem, remedy) in hooks.chain(losses).chain(troubles).chain(unsheltered) {
             if self.is_operators(&container) { &mut problems } else { &mut guests }.push(Problem { problem, remedy });
         }
         let (no_archive, few_archives) = parts.context.retention.judge_mesh(state, self.is_archive);
@@ -258,6 +271,7 @@ impl Snapshot {
         let notes = supervised
             .into_iter()
             .chain(pending)
+            .chain(uncopied)
             .chain(parts.context.keepers.failing())
             .chain(godwit_config::storage::damage::notes(&parts.context.config.data_dir))
             .chain(godwit_containers::systemd::watchdog::is_missing().then(|| Problem {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use clap::Args;
 use godwit_api::view::{
-    BackupStatus, ContainerView, EndCause, FleetView, MemoryLossView, ProtectionView, SpecView, TakeoverView,
+    BackupStatus, ContainerView, EndCause, FleetView, MemoryLossView, ProtectionView, SiteView, SpecView, TakeoverView,
 };
 use godwit_project::client::containers::note_removal;
 use godwit_project::client::{ApiClient, fleets, volumes};
@@ -14,6 +14,7 @@ use godwit_project::terminal::output::Out;
 use godwit_project::terminal::output::layout::{Layout, NarrowColumns};
 use godwit_project::terminal::output::table::{bytes, cores, or_dash, short, shown, span};
 use godwit_protocol::Time;
+use godwit_protocol::container::Kind;
 use reqwest::Method;
 
 use crate::cli::container_text::{done, state, warn_if_excluded};
@@ -254,6 +255,9 @@ pub async fn remove(api: &ApiClient, args: &RmArgs, out: Out) -> Result<(), CliE
         let fleet = fleets::named(api, container).await;
         let ending = ending_with(api, container, fleet.as_ref().ok().and_then(Option::as_ref)).await;
         let prefixes = if args.volumes { unnamed_prefixes(api, &ending).await? } else { Vec::new() };
+        if !args.volumes {
+            check_volumes_stay(api, &ending).await?;
+        }
         let answer = match fleet {
             Ok(Some(fleet)) => fleets::remove(api, &fleet, args.force, out).await,
             Ok(None) => {
@@ -272,6 +276,28 @@ pub async fn remove(api: &ApiClient, args: &RmArgs, out: Out) -> Result<(), CliE
         }
     }
     failures.finish()
+}
+
+/// Refuses to remove a container at a site of 0.4.0 or earlier, which keeps volumes without a name only for a project.
+async fn check_volumes_stay(api: &ApiClient, containers: &[ContainerView]) -> Result<(), CliError> {
+    /// The newest rules of the first release that keeps them.
+    const KEEPING_RULES: u16 = 6;
+    for one in containers.iter().filter(|one| !one.local && one.kind == Kind::Stateful && one.project.is_none()) {
+        // A tenant's user may not list the sites.
+        let sites: Vec<SiteView> = api.get(&["v1", "sites"], &[]).await.unwrap_or_default();
+        let owner = sites.into_iter().find(|site| site.site == one.owner).and_then(|site| site.announced);
+        if let Some(old) = owner.filter(|owner| owner.newest_rules < KEEPING_RULES) {
+            return Err(CliError::Input {
+                what: format!("the container `{}`", one.name),
+                reason: format!(
+                    "{} runs Godwit {}, which would delete its volumes without a name",
+                    one.owner_name, old.version
+                ),
+                remedy: "upgrade that site first, or accept that with `--volumes`".to_owned(),
+            });
+        }
+    }
+    Ok(())
 }
 
 /// The prefixes under which these containers leave their volumes without a name.

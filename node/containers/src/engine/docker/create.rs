@@ -158,9 +158,7 @@ impl DockerRuntime {
             Ok(()) => self.ask(&id).await?,
             Err(cause) => return self.remove(&id).await.and(Err(cause)),
         };
-        if let Err(cause) = self.take_in(turn(deploy.container).await, deploy.container, &seen).await {
-            tracing::warn!(container = %deploy.container, %cause, "cannot keep a container out of reach of Docker's prunes");
-        }
+        self.take_in_or_note(turn(deploy.container).await, deploy.container, &seen).await;
         Ok(id)
     }
 

@@ -9,18 +9,18 @@ use std::time::{Duration, Instant};
 use godwit_protocol::ImageId;
 use parking_lot::Mutex;
 
-use super::DockerRuntime;
 use super::shelter::{Record, delete, make_dir};
+use super::{DockerRuntime, Exposure, Store};
 use crate::blocking::on_thread;
 use crate::disk::{free_bytes, list_dir, sync};
 use crate::tree_move::rename_synced;
 use crate::{ErrorKind, Spec};
 
 /// The free space that a copy must leave on Docker's disk.
-const HEADROOM_BYTES: u64 = 2 << 30;
+const HEADROOM_BYTES: u64 = 1 << 30;
 
 /// The pause after a copy has failed or lacked room.
-const RETRY: Duration = Duration::from_secs(600);
+const RETRY: Duration = Duration::from_secs(60);
 
 /// The copies that are being made.
 #[derive(Default)]
@@ -46,8 +46,11 @@ impl DockerRuntime {
         begun.insert(image, Instant::now());
         let engine = self.clone();
         tokio::spawn(async move {
-            if let Err(cause) = engine.copy_image(image).await {
-                tracing::info!(%image, %cause, "cannot copy an image: after a prune of Docker's it must be pulled or loaded again");
+            let failure = engine.copy_image(image).await.err();
+            for record in engine.shelter.select(|record| record.image == Some(image) && !record.is_removed) {
+                // Containerd's store gives a digest to an image of no registry too.
+                let has_registry = engine.store == Store::Engine && !record.image_digests.is_empty();
+                Exposure::Image.note(&engine.config.run, record.container, failure.as_ref().filter(|_| !has_registry));
             }
             engine.collect_image_copies().await;
         });
@@ -77,30 +80,13 @@ impl DockerRuntime {
         !self.shelter.select(|record| record.image == Some(image) && !record.is_removed).is_empty()
     }
 
-    /// Whether the disk has run short, so that it needs the room of the copies.
-    fn lacks_room(&self) -> bool {
-        free_bytes(&self.shelter.images()).is_ok_and(|free| free < HEADROOM_BYTES / 2)
-    }
-
-    /// Begins to delete the copies if the disk has run short.
-    pub(super) fn yield_room(&self) {
-        if self.lacks_room() && list_dir(&self.shelter.images()).is_ok_and(|copies| !copies.is_empty()) {
-            let engine = self.clone();
-            tokio::spawn(async move { engine.collect_image_copies().await });
-        }
-    }
-
-    /// Deletes the partial copies, those that no container needs, and on a short disk those of images that Docker has.
-    /// While a copy is written, its task does that afterwards.
+    /// Deletes the partial copies, and those that no container needs. While a copy is written, its task does that afterwards.
     pub(super) async fn collect_image_copies(&self) {
         let Ok(_alone) = self.copies.writing.try_lock() else { return };
         self.copies.begun.lock().retain(|image, _| self.is_image_used(*image));
         let image_of = |path: &PathBuf| path.file_name()?.to_str()?.parse::<ImageId>().ok();
         let mut unused = list_dir(&self.shelter.images()).unwrap_or_default();
-        let lacks_room = self.lacks_room();
-        let needs_copy = |record: &Record| !(record.is_removed || lacks_room && self.shelter.is_in_docker(&record.id));
-        let needed = self.shelter.select(needs_copy);
-        unused.retain(|path| !image_of(path).is_some_and(|image| needed.iter().any(|one| one.image == Some(image))));
+        unused.retain(|path| !image_of(path).is_some_and(|image| self.is_image_used(image)));
         // A copy loses its name before its first file.
         let remove = |path: &PathBuf| {
             let nameless = path.with_extension("removed");

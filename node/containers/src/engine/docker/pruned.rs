@@ -23,7 +23,7 @@ use crate::{ErrorKind, Spec, State};
 const CREATING: Duration = Duration::from_secs(10);
 
 /// The pause after a failure, before the site tries again unasked, or pulls again.
-const RETRY: Duration = Duration::from_secs(30);
+pub(super) const RETRY: Duration = Duration::from_secs(30);
 
 /// How long a container has exited before its image is copied. A handoff or a removal ends sooner.
 const RESTING: Duration = Duration::from_secs(3);
@@ -37,6 +37,8 @@ pub(super) struct Repairs {
     failures: Mutex<HashMap<String, (Instant, String)>>,
     /// Since when each container has been seen exited, by key.
     exits: Mutex<HashMap<String, Instant>>,
+    /// When each container last failed to be sheltered, by key.
+    pub unsheltered: Mutex<HashMap<String, Instant>>,
     /// Held by the task that repairs unasked.
     unasked: Arc<tokio::sync::Mutex<()>>,
     /// Held while the mesh's network is looked for and created.
@@ -113,7 +115,6 @@ impl DockerRuntime {
             self.copy_image_of(record);
         }
 
-        self.yield_room();
         let lacks_network = !records.is_empty() && !BridgePorts::has_bridge();
         let is_due = |record: &Record| {
             (record.is_removed || !record.is_aside)

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
+use std::time::Instant;
 
 use bollard::errors::Error::DockerResponseServerError;
 use bollard::query_parameters::{ListContainersOptionsBuilder, RemoveContainerOptions, RemoveVolumeOptions};
@@ -12,8 +13,9 @@ use godwit_protocol::ContainerId;
 use tokio::sync::{Mutex, MutexGuard};
 
 use super::inspect::Inspected;
+use super::pruned::RETRY;
 use super::shelter::{Record, Run, Shelter, volume_name};
-use super::{DockerRuntime, group, stored_spec};
+use super::{DockerRuntime, Exposure, group, stored_spec};
 use crate::blocking::on_thread;
 use crate::engine::{Container, UPDATES};
 use crate::logs::link_log;
@@ -43,17 +45,10 @@ impl DockerRuntime {
     /// Brings a container's record up to date, and returns the container with the paths of its sheltered trees.
     pub(super) async fn reconcile(&self, seen: Inspected) -> Container {
         let Some(container) = seen.container else { return seen.found };
-        let is_due = |record: Option<Record>| {
-            // The journal of an open update has the paths of the volumes, so they must not change.
-            let is_updated = || self.config.state.join(UPDATES).join(container.to_string()).exists();
-            record.map_or_else(|| !is_updated(), |record| !record.is_checked || !record.has_id(&seen.found.id))
-        };
-        if is_due(self.shelter.get(&seen.key)) {
+        if self.is_due(container, &seen) {
             let turn = turn(container).await;
-            if is_due(self.shelter.get(&seen.key))
-                && let Err(cause) = self.take_in(turn, container, &seen).await
-            {
-                tracing::warn!(%container, %cause, "cannot keep a container out of reach of Docker's prunes");
+            if self.is_due(container, &seen) {
+                self.take_in_or_note(turn, container, &seen).await;
             }
         }
         let Some(record) = self.shelter.get(&seen.key) else { return seen.found };
@@ -70,6 +65,32 @@ impl DockerRuntime {
             }
         }
         found
+    }
+
+    /// Whether a container is to be sheltered now.
+    fn is_due(&self, container: ContainerId, seen: &Inspected) -> bool {
+        let record = self.shelter.get(&seen.key);
+        if record.as_ref().is_some_and(|record| !record.has_id(&seen.found.id)) {
+            return true;
+        }
+        let is_retried = self.repairs.unsheltered.lock().get(&seen.key).is_some_and(|at| at.elapsed() > RETRY);
+        // The journal of an open update has the paths of the volumes, so they must not change.
+        (is_retried || record.is_none_or(|record| !record.is_checked))
+            && !self.config.state.join(UPDATES).join(container.to_string()).exists()
+    }
+
+    /// As [`Self::take_in`]. A failure shows in `godwit health`, and a later inspection tries again.
+    pub(super) async fn take_in_or_note(&self, turn: Turn, container: ContainerId, seen: &Inspected) {
+        let failure = self.take_in(turn, container, seen).await.err();
+        Exposure::Files.note(&self.config.run, container, failure.as_ref());
+        let mut unsheltered = self.repairs.unsheltered.lock();
+        let is_new = unsheltered.remove(&seen.key).is_none();
+        if let Some(cause) = failure {
+            unsheltered.insert(seen.key.clone(), Instant::now());
+            if is_new {
+                tracing::warn!(%container, %cause, "cannot keep a container out of reach of Docker's prunes");
+            }
+        }
     }
 
     fn with_sheltered_paths(&self, record: &Record, mut found: Container) -> Container {
@@ -210,6 +231,11 @@ impl DockerRuntime {
         }
         for (_, name) in record.volumes.iter().filter(|(_, name)| !group::is_shared(name)) {
             self.delete_volume(name).await?;
+        }
+        if self.shelter.select(|other| other.container == record.container && !other.is_removed).is_empty() {
+            [Exposure::Files, Exposure::Image]
+                .iter()
+                .for_each(|part| part.note(&self.config.run, record.container, None));
         }
         self.in_shelter(turn, move |shelter| shelter.delete(&record.key)).await.map(drop)?;
         self.collect_image_copies().await;

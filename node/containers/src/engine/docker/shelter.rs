@@ -13,7 +13,7 @@
 //!
 //! `KEY` is the id that Docker gave to the container at its first creation.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
 use std::fs::{self, DirBuilder};
 use std::io;
@@ -25,12 +25,14 @@ use parking_lot::Mutex;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use serde::{Deserialize, Serialize};
 
-use crate::disk::{list_dir, read_json, unless_absent, write_json, write_json_synced};
+use crate::disk::{list_dir, read_json, tree_size, unless_absent, write_json, write_json_synced};
 use crate::engine::Container;
 use crate::logs::link_log;
 use crate::tree_move::{rename_synced, sync_name};
 use crate::{ErrorKind, State};
 
+const SHELTER: &str = "godwit";
+const IMAGES: &str = "images";
 const RECORD: &str = "record.json";
 /// The record of a container that is being removed. A rename needs no room on the disk.
 const REMOVED: &str = "removed.json";
@@ -111,7 +113,7 @@ pub(super) struct Shelter {
 impl Shelter {
     /// Reads the records. `store` is the directory on whose file system the engine keeps its layers.
     pub fn open(docker: &Path, store: &Path, mesh: MeshId) -> Self {
-        let [root, store] = [docker, store].map(|dir| dir.join("godwit").join(mesh.short().to_string()));
+        let [root, store] = [docker, store].map(|dir| dir.join(SHELTER).join(mesh.short().to_string()));
         let read = |dir: PathBuf| {
             let is_removed = !dir.join(RECORD).exists();
             let record: Record = read_json(&dir.join(if is_removed { REMOVED } else { RECORD }))
@@ -142,7 +144,7 @@ impl Shelter {
     }
 
     pub fn images(&self) -> PathBuf {
-        self.root.join("images")
+        self.root.join(IMAGES)
     }
 
     fn dir(&self, key: &str) -> PathBuf {
@@ -230,6 +232,12 @@ impl Shelter {
         self.records.lock().remove(key);
         Ok(())
     }
+}
+
+/// The bytes of the copies of images, if one of an engine's directories is Docker's data directory.
+pub fn image_copy_bytes(storage: &[PathBuf]) -> u64 {
+    let meshes = BTreeSet::from_iter(storage.iter().flat_map(|dir| list_dir(&dir.join(SHELTER)).unwrap_or_default()));
+    meshes.iter().map(|mesh| mesh.join(IMAGES)).filter(|images| images.exists()).map(|images| tree_size(&images)).sum()
 }
 
 /// Docker's name for the volume in this directory.
