@@ -89,7 +89,7 @@ const NONE: &[(&str, &str)] = &[
         ! -name api.sock ! -path '/run/godwit/runc*' ! -path /run/godwit/containers ! -path /run/godwit/handoffs ! -path /run/godwit/sleep \
         ! -path /run/godwit/members ! -path /run/godwit/networks ! -path /run/godwit/owed ! -path '/run/godwit/devices*' \
         ! -path /run/godwit/exec ! -path /run/godwit/fences ! -path /run/godwit/recovering ! -path '/run/godwit/needs*' \
-        ! -path '/run/godwit/baselines*' ! -path /run/godwit/boot ! -path /run/godwit/running 2>/dev/null | head -n 5",
+        ! -path '/run/godwit/exposed*' ! -path '/run/godwit/baselines*' ! -path /run/godwit/boot ! -path /run/godwit/running 2>/dev/null | head -n 5",
     ),
     (
         // Behind each way into the tunnel lies one, for when that is gone.
