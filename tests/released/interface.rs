@@ -15,8 +15,17 @@ for_each_release! {
     every_released_setting_is_accepted_in_the_file_and_read_from_its_variable
 }
 
-/// A new mesh begins at the newest rules, so this default rises with them.
-const NEWEST_RULES_DEFAULT: &str = "godwit genesis create --rules default ";
+/// A new mesh begins at the newest rules, and a container has only the limits that it names.
+const CHANGED_FLAG_DEFAULTS: [&str; 3] =
+    ["godwit genesis create --rules default ", "godwit deploy --cpus default ", "godwit deploy --memory default "];
+
+/// The settings whose released default was unsafe. The changelog has the step for each, and files that name them still open.
+const CHANGED_SETTINGS: &str =
+    "access_whole_state cpu_threshold default_limits deployer_capabilities deployer_privileges
+    guest_disk_mb guest_pids_limit guest_pod_fields guest_privileges guest_service_images image_min_free_mb
+    keep_client_volumes_days ledger_limit_mb ledger_names ledger_reserve_mb memory_threshold other_operators
+    prefix_guest_labels registration retain return_after_drain set_aside_keep_s shutdown_drain_s sleep_on_shutdown
+    strict_compose tunnel_between_operators verify_checkpoints";
 
 fn every_released_command_and_flag_exists(release: Release) -> Result<()> {
     let (mut released, today) = (release.lines("commands.txt")?, describe::commands(&godwit::cli::Cli::command(), ""));
@@ -24,7 +33,9 @@ fn every_released_command_and_flag_exists(release: Release) -> Result<()> {
         let command: Vec<&str> = line.split(' ').take_while(|word| !word.starts_with(['-', '#'])).collect();
         ensure!(!released.contains(&command.join(" ")), "a released command has a new requirement: {line}");
     }
-    released.retain(|line| !line.ends_with(" required") && !line.starts_with(NEWEST_RULES_DEFAULT));
+    released.retain(|line| {
+        !line.ends_with(" required") && !CHANGED_FLAG_DEFAULTS.iter().any(|flag| line.starts_with(flag))
+    });
     ensure_kept("commands", &released, &today)
 }
 
@@ -53,7 +64,12 @@ fn every_released_setting_is_accepted_in_the_file_and_read_from_its_variable(rel
 fn every_released_setting_keeps_its_default() -> Result<()> {
     let example = artifacts::run(Command::new(artifacts::godwit()?).args(["config", "--example"]))?;
     let today = example.lines().filter_map(|line| line.strip_prefix("# ")).map(str::to_owned).collect();
-    [V2, V3, V4, V5].into_iter().try_for_each(|one| ensure_kept("settings", &one.lines("settings.toml")?, &today))
+    for release in [V2, V3, V4, V5] {
+        let mut released = release.lines("settings.toml")?;
+        released.retain(|line| !CHANGED_SETTINGS.split_whitespace().any(|key| line.split(' ').next() == Some(key)));
+        ensure_kept("settings", &released, &today)?;
+    }
+    Ok(())
 }
 
 /// Checks today's OpenAPI document against the released one.

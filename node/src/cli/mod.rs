@@ -106,6 +106,7 @@ const fn only_prints(command: &Command) -> bool {
             | Command::Ps(_)
             | Command::Logs(_)
             | Command::Log(_)
+            | Command::Export(_)
             | Command::Events
             | Command::Offers
             | Command::Timeline(_)

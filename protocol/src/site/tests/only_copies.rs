@@ -31,7 +31,7 @@ fn a_drain_takes_an_only_copy_to_such_a_site_only_if_the_constraints_name_it() {
     for caveats in [EPHEMERAL, UNTRUSTED] {
         let moves = |attributes, loads: &[u32]| drained(mesh(caveats, attributes, loads, &[0, 1])).len();
         assert_eq!(moves(Attributes::default(), &[0, 0]), 0);
-        assert_eq!(moves(slot(Slot::Client(crate::ClientId([1; 32]))), &[0, 0]), 0);
+        assert_eq!(moves(slot(Slot::Client(ClientId([1; 32]))), &[0, 0]), 0);
         assert_eq!(moves(slot(Slot::Replica(1)), &[0, 0]), 1);
         assert_eq!(moves(listed.clone(), &[0, 0]), 1);
         assert_eq!(drained(mesh(caveats, Attributes::default(), &[0, 0, 30], &[0, 1, 2])), [2]);
