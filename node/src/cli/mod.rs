@@ -45,7 +45,7 @@ use std::time::Duration;
 
 pub use args::Cli;
 use args::Command;
-use clap::{CommandFactory, Parser};
+use clap::{ArgMatches, CommandFactory, FromArgMatches};
 use commands::{
     audit, containers, deploy, doctor, drain, export, follow, genesis, host, init, log, member, mesh, migrate, proof,
     rebuild, reclaim, setup, status,
@@ -67,8 +67,9 @@ const SHUTDOWN_WAIT: Duration = Duration::from_secs(1);
 #[must_use]
 pub fn main() -> ExitCode {
     godwit_containers::systemd::watchdog::take_variables();
-    let cli = Cli::parse();
-    let (json, only_prints) = (cli.json, only_prints(&cli.command));
+    let matches = Cli::command().get_matches();
+    let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|usage| usage.exit());
+    let (json, only_prints) = (cli.json, only_prints(&matches));
     if let Some(ended) = helper(&cli.command) {
         return ended;
     }
@@ -93,43 +94,16 @@ pub fn main() -> ExitCode {
 }
 
 /// Whether a command changes nothing and gives no verdict, so that its reader may leave early.
-const fn only_prints(command: &Command) -> bool {
-    use commands::disk::AsideCommand;
-    use commands::image::ImageCommand;
-    use commands::stored_backups::BackupCommand;
-    use commands::volumes::VolumeCommand;
-    use manage::ManageCommand as Manage;
-    matches!(
-        command,
-        Command::Status
-            | Command::Sites(_)
-            | Command::Ps(_)
-            | Command::Logs(_)
-            | Command::Log(_)
-            | Command::Export(_)
-            | Command::Events
-            | Command::Offers
-            | Command::Timeline(_)
-            | Command::Explain(_)
-            | Command::Availability
-            | Command::Clusters
-            | Command::Df(_)
-            | Command::Config(_)
-            | Command::Whoami
-            | Command::Completions(_)
-            | Command::Aside(AsideCommand::List(_) | AsideCommand::Log(_))
-            | Command::Member(member::MemberCommand::List | member::MemberCommand::Pending { .. })
-            | Command::Mesh(mesh::MeshCommand::Show)
-            | Command::Manage(
-                Manage::History(_)
-                    | Manage::Fleets(_)
-                    | Manage::Inspect(_)
-                    | Manage::Stats(_)
-                    | Manage::Image(ImageCommand::List(_))
-                    | Manage::Volume(VolumeCommand::List(_))
-                    | Manage::Backup(BackupCommand::List { .. })
-            )
-    )
+fn only_prints(matches: &ArgMatches) -> bool {
+    const COMMANDS: &str = "status sites ps logs log events offers timeline explain availability clusters df config \
+        whoami completions history fleets inspect stats custody export";
+    const SUBCOMMANDS: [&str; 4] = ["list", "log", "show", "pending"];
+    let path = std::iter::successors(matches.subcommand(), |&(_, inner)| inner.subcommand());
+    match path.map(|(name, _)| name).collect::<Vec<_>>()[..] {
+        [command] => COMMANDS.split(' ').any(|name| name == command),
+        [.., last] => SUBCOMMANDS.contains(&last),
+        [] => false,
+    }
 }
 
 /// Runs a hidden helper command, single-threaded and without the async runtime to keep the process small.
