@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::path::Path;
 
 use godwit_config::storage::layout::COPIED;
 use godwit_config::storage::markers::Markers;
@@ -35,18 +36,27 @@ struct Record {
     at: Time,
 }
 
+fn read(data: &Path, leader: &ContainerId) -> Option<Record> {
+    serde_json::from_slice(&fs::read(data.join(COPIED).join(leader.to_string())).ok()?).ok()
+}
+
+/// Whether a standby has stored the checkpoint that a group got when this site stopped for good.
+pub(crate) fn has_last_copy(data: &Path, leader: &ContainerId) -> bool {
+    read(data, leader).is_some_and(|record| record.copy.is_last)
+}
+
 impl Protector {
     fn records(&self) -> Markers {
         Markers(self.context.config.data_dir.join(COPIED))
     }
 
     fn record(&self, leader: ContainerId) -> Option<Record> {
-        serde_json::from_slice(&fs::read(self.path(COPIED, leader)).ok()?).ok()
+        read(&self.context.config.data_dir, &leader)
     }
 
     /// The containers that have a record. Without a reboot their fences open again, so no checkpoint remains the last.
     pub(super) fn open_records(&self) -> BTreeSet<ContainerId> {
-        let reopens = |id: &ContainerId| self.record(*id).is_some_and(|record| record.copy.is_last);
+        let reopens = |id: &ContainerId| has_last_copy(&self.context.config.data_dir, id);
         let reopened = self.records().all().into_iter().filter(|id| !self.context.has_rebooted() && reopens(id));
         reopened.for_each(|id| self.forget_copy(&id));
         self.records().all()

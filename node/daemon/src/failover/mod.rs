@@ -33,6 +33,7 @@ use std::time::Instant;
 
 pub(crate) use farewell::Farewell;
 pub(super) use first_fence::stored_exemptions;
+pub(crate) use freshness::has_last_copy;
 use futures::future::BoxFuture;
 use godwit_config::storage::damage;
 use godwit_config::storage::layout::{ACTIVATED, LONGEST_LEASE, STANDBY, VERDICTS};
@@ -105,6 +106,8 @@ pub(super) struct Protector {
     starts: Mutex<Vec<(ContainerId, Weak<()>)>>,
     /// Whether the site stops for good, and so opens no fence again.
     is_stopping: AtomicBool,
+    /// The time at which each container first failed to start from its own files.
+    failed_starts: Mutex<BTreeMap<ContainerId, Instant>>,
 }
 
 /// Callback that says whether a container that exited with this code stays stopped, rather than being restarted by this site.
@@ -166,6 +169,7 @@ impl FailoverHost {
             first_copies,
             starts,
             is_stopping: AtomicBool::new(false),
+            failed_starts: Mutex::default(),
         });
         protector.serve_owners();
         let host = Self {

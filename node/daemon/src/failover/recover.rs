@@ -9,6 +9,7 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use futures::future::try_join_all;
 use godwit_config::storage::layout::{ACTIVATED, STANDBY};
@@ -24,7 +25,7 @@ use godwit_options::clock::now;
 use godwit_options::error::chain;
 use godwit_protocol::bounded::Text;
 use godwit_protocol::record::recovery::RecoveryOutcome;
-use godwit_protocol::{Address, ContainerId, Millis, RecordId};
+use godwit_protocol::{Address, ContainerId, RecordId};
 use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
 use tracing::{info, warn};
@@ -41,8 +42,8 @@ use crate::loop_core::{LoopCore, Step};
 /// Directory of markers for recovery attempts whose processes may be running. A restart's marker contains its reason.
 const RECOVERING: &str = "recovering";
 
-/// The time from the daemon's start in which a device, a share or a port that a container needs may yet appear.
-const BOOTING: Millis = Millis(30_000);
+/// The time from a failed start in which a device, a share or a port that a container needs may yet appear.
+const RETRYING: Duration = Duration::from_secs(30);
 
 const ONLY_FILES: &str = "its checkpoint has only its files";
 
@@ -298,13 +299,14 @@ impl Protector {
         }
         self.begin_attempt(container, Some(GONE))?;
         let started = self.start_own(&members).await;
-        let started = started.map_err(|setback| Setback { may_run: setback.may_run || self.is_booting(), ..setback });
+        let started =
+            started.map_err(|setback| Setback { may_run: setback.may_run || self.retries_start(container), ..setback });
         started.map(|()| RecoveryOutcome::Restarted(Text::clipped(GONE)))
     }
 
     /// Whether a failed start is tried again here, because passing the container on would give up its newest files.
-    pub(crate) fn is_booting(&self) -> bool {
-        now().since(self.context.started) < BOOTING
+    pub(crate) fn retries_start(&self, container: ContainerId) -> bool {
+        self.failed_starts.lock().entry(container).or_insert_with(Instant::now).elapsed() < RETRYING
     }
 
     /// Starts the members that a reboot has ended, or else all that no operator has stopped. Once one has started, a group stays here.

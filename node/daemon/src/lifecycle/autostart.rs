@@ -180,7 +180,7 @@ impl Lifecycle {
         }
         let (starting, name) = (self.starting(core, claim), core.history.container(&container));
         let (passes_on, event_loop) = (may_pass_on(core.ledger.state(), &leader), self.event_loop.clone());
-        let (ended, is_booting) = (core.context.ended(), self.protector.is_booting());
+        let (ended, protector) = (core.context.ended(), self.protector.clone());
         core.queue_for(container, async move {
             // An operator's start came first in the queue.
             if !ended.has(&container) {
@@ -198,7 +198,7 @@ impl Lifecycle {
                 Err(error) => {
                     warn!(%container, %name, %error, "cannot start a container after the reboot");
                     let is_absent = matches!(error.cause, ErrorKind::Absent);
-                    if passes_on && (is_absent || !is_booting) {
+                    if passes_on && (is_absent || !protector.retries_start(container)) {
                         let pass_on = move |host: &mut LifecycleHost, core: &mut LoopCore| {
                             host.handle.protector.pass_on_after_reboot(core, container, tell);
                         };

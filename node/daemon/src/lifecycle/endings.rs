@@ -32,6 +32,8 @@ pub(crate) struct Endings {
     runs: BTreeMap<ContainerId, Run>,
     /// The containers that have not run since the site's reboot.
     rebooted: BTreeSet<ContainerId>,
+    /// The services that have not been seen running since the engine was last absent. It may have stopped them.
+    unseen: BTreeSet<ContainerId>,
 }
 
 #[derive(Default)]
@@ -51,6 +53,7 @@ impl Endings {
             book: EndingBook::open(Markers(context.config.data_dir.join(ENDINGS))),
             kernel: OomLog::open(),
             runs: BTreeMap::new(),
+            unseen: BTreeSet::new(),
             rebooted: rebooted.map(|(id, _)| *id).collect(),
         }
     }
@@ -102,7 +105,8 @@ impl Endings {
         self.kernel.refresh();
         let since = self.runs.entry(container).or_default().previous_ended.replace(Instant::now());
         let shortage = details.cgroup_name.as_ref().and_then(|name| self.kernel.shortage(name, since));
-        let is_interrupted = details.origin == ExitOrigin::LostInMove
+        let is_interrupted = self.unseen.remove(&container) && !details.was_oom_killed
+            || details.origin == ExitOrigin::LostInMove
             || self.rebooted.contains(&container) && (code != 0 || !is_job(core.ledger.state(), &container))
             || context.ended().has(&container);
         let last_run = context.runtime.job_logs().get(container).and_then(|mut log| log.runs.pop());
@@ -177,6 +181,12 @@ impl LifecycleHost {
         endings.kernel.refresh();
         endings.runs.retain(|id, _| core.owns(id));
         endings.rebooted.retain(|id| core.owns(id));
+        if core.load.engine_absent {
+            let owned = state.containers_of(&core.context.me).map(|(id, _)| *id);
+            endings.unseen.extend(owned.filter(|id| !is_job(state, id) && endings.book.cause(id).is_none()));
+        } else {
+            endings.unseen.retain(|id| core.owns(id) && !core.load.containers.contains_key(id));
+        }
         if core.site.is_awake() {
             let owned =
                 |id: &ContainerId| Some((state.container(id).filter(|_| core.owns(id))?.epoch, state.revision(id)));

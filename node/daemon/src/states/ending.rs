@@ -122,7 +122,7 @@ impl Ending {
             (EndCause::StartFailed, _) => "could not be started".to_owned(),
             (EndCause::DiskFull, _) => "was stopped for disk space".to_owned(),
             (EndCause::Unhealthy, _) => "fails its health check".to_owned(),
-            (EndCause::Interrupted, _) => "was ended by a reboot of its site".to_owned(),
+            (EndCause::Interrupted, _) => "was ended by a reboot of its site or a restart of its engine".to_owned(),
         }
     }
 

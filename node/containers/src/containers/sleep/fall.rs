@@ -45,6 +45,12 @@ impl<E: Engine> Containers<E> {
             Some(_) => return Err(ErrorKind::StillRunning),
             None => {}
         }
+        // A shutdown has ended the leases. The fences stay closed, so no client reaches these members.
+        for member in &members {
+            if ends_at_boot && !self.fences.lacks_room(*member) {
+                self.unpause(*member).await?;
+            }
+        }
         let members = all(members.iter().map(|member| self.member_to_sleep(*member))).await?;
         let mut sleep = Sleep { nonce: rand::random(), phase: Phase::Falling, ends_at_boot, members };
         self.check_room(&sleep).await?;
