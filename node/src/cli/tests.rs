@@ -4,6 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use clap::Parser;
 use clap::error::ErrorKind;
 use godwit_api::fake;
 use godwit_api::routes::Api;
