@@ -29,7 +29,7 @@ pub fn a_constrained_container_never_reaches_the_other_operator(mesh: &Mesh) -> 
     let (_, workload) =
         mesh.deploy(home, home, &Load::new("secret", 16).with("--operators", "own").with("--tenant", "acme"))?;
     mesh.deploy(home, home, &Load::new("free", 8))?;
-    mesh.deploy(home, home, &Load::new("fixed", 8))?;
+    mesh.deploy(home, home, &Load::new("fixed", 8).with("--operators", "any"))?;
     home.say(&["update", "fixed", "--pin"])?;
     workload.acknowledge(7)?;
     let before = workload.remember()?;
