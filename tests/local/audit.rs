@@ -117,20 +117,21 @@ fn no_reader_answers_from_a_copy_that_has_lost_blocks(node: &Node, dir: &Path) -
 fn an_audit_says_where_one_validator_could_have_forked_the_ledger() -> Result<()> {
     let mesh = crate::joining::joined(&artifacts::scratch("audit-forks")?, 3)?;
     mesh.has_validators(3)?;
-    let node = mesh.node(1);
+    let (node, genesis) = (mesh.node(1), mesh.node(1).genesis());
+    let live = ["audit", "--live", "--genesis", &genesis];
     node.say(&["mesh", "set", "policy=eco"])?;
     mesh.until("three validators have decided a block", godwit_tests::wait::LONG, |_| {
-        let said = node.show(&["audit", "--live"])?;
+        let said = node.show(&live)?;
         ensure!(
             said.contains("could have forked the ledger at block") && said.contains("(two of three decide)"),
             "{said}"
         );
         Ok(())
     })?;
-    let audited: serde_json::Value = node.ask(&["audit", "--live"])?;
+    let audited: serde_json::Value = node.ask(&live)?;
     ensure!(audited["forkable"][0]["from"] == 1 && audited["forkable"][0]["validators"] == 1, "{audited}");
     let checkpoint = format!("{}:{}", audited["height"], audited["tip"].as_str().unwrap_or_default());
-    let later: serde_json::Value = node.ask(&["audit", "--live", "--checkpoint", &checkpoint])?;
+    let later: serde_json::Value = node.ask(&[&live[..], &["--checkpoint", &checkpoint]].concat())?;
     ensure!(!later["forkable"].to_string().contains(r#""from":1,"#), "a checkpoint rules earlier forks out: {later}");
     Ok(())
 }
