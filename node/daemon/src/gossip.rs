@@ -8,10 +8,12 @@ use godwit_config::storage::layout::BEGUN;
 use godwit_file::WriteOptions;
 use godwit_net::{Endpoint, PublishError};
 use godwit_options::error::chain;
+use godwit_protocol::attributes::Tag;
 use godwit_protocol::bounded::Text;
 use godwit_protocol::handoff::direct::DirectMessage;
 use godwit_protocol::version::{Announcement, NEWEST_RULES, Software};
 use godwit_protocol::{Malformed, Millis, Signed, SiteId, Time};
+use serde::{Deserialize, Serialize};
 use tracing::{debug, warn};
 
 /// The gossip sequence numbers reserved for each run of the daemon: enough for months at the default interval.
@@ -19,6 +21,17 @@ const GOSSIP_MAX: u64 = 1 << 20;
 
 /// Every site gossips at least every ten seconds, so a site that has run for this long has heard all that are up.
 pub const SETTLED: Millis = Millis(15_000);
+
+/// The attribute by which a validator announces that it does not vote: its ledger was rebuilt, or it takes part in a recovery.
+#[derive(Serialize, Deserialize)]
+pub struct Abstains;
+
+// Asserted by any validator, about itself.
+// Checked by nobody: a lie only changes the margin that other sites show.
+impl Tag for Abstains {
+    const TAG: u16 = 233;
+    const CRITICAL: bool = false;
+}
 
 /// This release, as sites announce it.
 pub fn software() -> Software {

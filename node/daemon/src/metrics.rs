@@ -5,8 +5,9 @@ pub(crate) mod jobs;
 mod keepers;
 
 use godwit_api::view::EndCause;
+use godwit_protocol::record::done::Spans;
 use godwit_protocol::site::Load;
-use godwit_protocol::{ContainerId, Event, Millis, SiteId};
+use godwit_protocol::{ContainerId, Event, Millis, OfferId, SiteId};
 pub(crate) use keepers::{KeeperMetrics, KeeperSeries};
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
@@ -351,11 +352,12 @@ impl Metrics {
         self.access_refused.get_or_create(&Kind { kind }).inc();
     }
 
-    /// Updates the counters of offers, downtime, takeovers and memory losses from a committed event that `history` has.
-    pub fn committed(&self, event: &Event, history: &crate::history::History) {
+    /// Updates the counters of offers, downtime, takeovers and memory losses from a committed event. `spans` gives a handoff's
+    /// durations with the absence of a restarted target.
+    pub fn committed(&self, event: &Event, spans: impl FnOnce(&OfferId) -> Option<Spans>) {
         let ended = match event {
             Event::Closed { offer, done } => {
-                for (part, took) in history.spans(offer).unwrap_or(done.spans).still() {
+                for (part, took) in spans(offer).unwrap_or(done.spans).still() {
                     self.standstill_ms.get_or_create(&Part { part }).inc_by(took.0);
                 }
                 "done"

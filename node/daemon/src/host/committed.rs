@@ -26,7 +26,7 @@ impl Host {
         let before = self.shared_state.send_replace(self.core.ledger.state().clone());
         for event in &changes {
             self.core.history.committed(time, event);
-            self.context.metrics.committed(event, &self.core.history);
+            self.context.metrics.committed(event, |offer| self.core.history.spans(offer));
             self.failures.committed(time, event, &self.core.history);
             self.follow(event);
             left_volumes::follow(&self.context, &before, self.core.ledger.state(), event);

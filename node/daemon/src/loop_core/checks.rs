@@ -45,7 +45,7 @@ impl LoopCore {
     pub fn validators_abstaining(&self) -> usize {
         let abstains = |site: &&SiteId| {
             (**site == self.context.me || self.context.net.is_reachable(site))
-                && self.site.announced(now(), site).is_some_and(|its| its.has::<crate::membership::Abstains>())
+                && self.site.announced(now(), site).is_some_and(|its| its.has::<crate::gossip::Abstains>())
         };
         self.ledger.state().validators().iter().filter(abstains).count()
     }

@@ -44,7 +44,6 @@ use godwit_protocol::record::quorum_recovery::RecoveryPlan;
 use godwit_protocol::{Event, Hash, SiteId};
 use parking_lot::Mutex;
 pub(super) use proposer::ENOUGH_VALIDATORS;
-pub(super) use seats::Abstains;
 use tokio::sync::Notify;
 use tracing::{debug, warn};
 pub(super) use validator::Validator;

@@ -10,12 +10,11 @@ use godwit_api::view::ProposedChange;
 use godwit_deadline::scaled;
 use godwit_ledger::seats::{Seats, Sighting};
 use godwit_options::clock::{self, now};
-use godwit_protocol::attributes::{Attributes, Tag};
+use godwit_protocol::attributes::Attributes;
 use godwit_protocol::record::amendment::MeshChange;
 use godwit_protocol::record::membership::{Change, Role};
 use godwit_protocol::seats::{Candidacy, Seating, Willingness};
 use godwit_protocol::{Millis, SiteId};
-use serde::{Deserialize, Serialize};
 use tracing::info;
 
 use super::book::Entry;
@@ -31,17 +30,6 @@ const POLL: Duration = Duration::from_millis(500);
 
 /// The time that each validator leaves to the one before it, so that they rarely propose at once.
 pub(super) const TURN: Duration = Duration::from_secs(3);
-
-/// The attribute by which a validator announces that it does not vote: its ledger was rebuilt, or it takes part in a recovery.
-#[derive(Serialize, Deserialize)]
-pub struct Abstains;
-
-// Asserted by any validator, about itself.
-// Checked by nobody: a lie only changes the margin that other sites show.
-impl Tag for Abstains {
-    const TAG: u16 = 233;
-    const CRITICAL: bool = false;
-}
 
 /// This site's view of a member.
 fn sighting(core: &LoopCore, site: &SiteId) -> Sighting {

@@ -113,7 +113,7 @@ pub(super) struct Shelter {
 impl Shelter {
     /// Reads the records. `store` is the directory on whose file system the engine keeps its layers.
     pub fn open(docker: &Path, store: &Path, mesh: MeshId) -> Self {
-        let [root, store] = [docker, store].map(|dir| dir.join(SHELTER).join(mesh.short().to_string()));
+        let [root, store] = [docker, store].map(|dir| dir.join(SHELTER).join(mesh.short()));
         let read = |dir: PathBuf| {
             let is_removed = !dir.join(RECORD).exists();
             let record: Record = read_json(&dir.join(if is_removed { REMOVED } else { RECORD }))
