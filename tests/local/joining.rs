@@ -204,14 +204,17 @@ fn health_reports_a_validator_that_is_down_and_peers_log_its_crash_but_not_a_pla
 #[test]
 fn an_interrupted_join_is_finished_and_never_becomes_another_mesh() -> Result<()> {
     let (dir, settings) = (artifacts::scratch("interrupted-join")?, Settings::usual());
-    let mesh = joined(&dir, 1)?;
-    let founder = mesh.node(1);
-    // Without its operator key the founder approves nothing by itself.
-    founder.stop()?;
-    std::fs::remove_file(Path::new(&founder.config()).with_file_name("operator.key"))?;
-    founder.start()?;
-    mesh.until("the founder is back", LONG, |_| founder.status())?;
-    let join = |site: &Node| command(site, &["join", &invite(founder, &[])?, "--no-vote"], &settings);
+    let mut mesh = joined(&dir, 1)?;
+    mesh.join(node(&dir, "n2")?, &["--no-vote"], &settings)?;
+    // The inviter has no operator key, so each admission waits for the founder's approval.
+    let (founder, inviter) = (mesh.node(1), mesh.node(2));
+    let join = |site: &Node| command(site, &["join", &invite(inviter, &[])?, "--no-vote"], &settings);
+    let lists = |name: &str, is_member: bool| {
+        mesh.until("the inviter has the change", LONG, |_| {
+            ensure!(inviter.show(&["member", "list"])?.contains(name) == is_member, "it has not");
+            Ok(())
+        })
+    };
     let up = |site: &Node| run(site.godwit()?.args(["--config", &site.config(), "up", "--no-fix", "--no-start"]));
     let admitted_in_its_absence = |name: &str| {
         let site = node(&dir, name)?;
@@ -219,10 +222,7 @@ fn an_interrupted_join_is_finished_and_never_becomes_another_mesh() -> Result<()
         let proposal = pending(&mesh, founder);
         joining.kill().and_then(|()| joining.wait())?;
         founder.say(&["member", "approve", &proposal?])?;
-        mesh.until("it is a member", LONG, |_| {
-            ensure!(founder.show(&["member", "list"])?.contains(name), "it is not listed");
-            Ok(())
-        })?;
+        lists(name, true)?;
         anyhow::Ok(site)
     };
     let has_joined = |site: &Node| {
@@ -248,6 +248,7 @@ fn an_interrupted_join_is_finished_and_never_becomes_another_mesh() -> Result<()
     let id = advice(run(&mut join(&site)?))?;
     ensure!(advice(up(&site))? == id && !Path::new(&site.genesis()).exists());
     founder.say(&["member", "remove", &id])?;
+    lists(&site.name, false)?;
     std::thread::scope(|scope| {
         let finishing = scope.spawn(|| up(&site));
         founder.say(&["member", "approve", &pending(&mesh, founder)?])?;
