@@ -7,8 +7,9 @@ use godwit_tests::genesis::Settings;
 use godwit_tests::{Mesh, Node, artifacts};
 use serde_json::Value;
 
-/// The settings of paths, addresses and discovery, which differ from machine to machine.
-const PARTICULAR: &str = "address api_listen api_socket data_dir docker genesis key listen mdns network peers run_dir";
+/// The settings of paths, addresses, discovery and the inviting operator, which differ from machine to machine.
+const PARTICULAR: &str =
+    "address api_listen api_socket data_dir docker genesis key listen mdns network operators peers run_dir";
 
 /// The settings that a site's file sets, other than those.
 fn policies_set(node: &Node) -> Result<BTreeSet<String>> {

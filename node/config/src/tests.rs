@@ -28,7 +28,9 @@ fn the_example_file_says_the_defaults() {
         .collect();
     let active = active.replace("\naddress = \"auto\"\n", "\naddress = \"192.0.2.9\"\n");
     let config = load(&active, &[], &[]).unwrap();
-    let unset = Config { former_grants: config.former_grants, ..load("", &[], &[]).unwrap() };
+    // These two record that a setting was given, and not its value.
+    let Config { former_grants, is_guest_disk_chosen, .. } = config;
+    let unset = Config { former_grants, is_guest_disk_chosen, ..load("", &[], &[]).unwrap() };
     assert_eq!(format!("{config:?}"), format!("{unset:?}"));
     for key in KEYS {
         assert!(active.contains(&format!("\n{} = ", key.name)), "{} is missing in the example", key.name);
