@@ -227,6 +227,7 @@ fn with_car(request: &str, _: usize) -> Answer {
     let (client, home) = ("c7".repeat(32), fake::status().site);
     let car = json!({ "client": client, "name": "car-7", "address": "10.77.3.9", "home": home, "home_name": "porto", "containers": [] });
     match request {
+        "GET /v1/projects/shop/docker" => Ok(json!([])),
         "GET /v1/clients" => Ok(json!([car])),
         "GET /v1/status" => Ok(json!(fake::status())),
         "GET /v1/containers" => Ok(json!([])),
