@@ -22,6 +22,7 @@ use super::preview::LAG_MAX;
 use super::wire::{Answer, Request};
 use super::{Governance, conflict};
 use crate::admission::AnnouncedGrants;
+use crate::gossip::Abstains;
 use crate::history::describe::mesh_change;
 use crate::keeper::{Next, Outcome, Retry, changes};
 use crate::loop_core::LoopCore;
