@@ -52,8 +52,8 @@ struct Watch {
     heard: (Time, Millis),
     /// The last time at which a suspicion of it was overdue: the ledger was out of reach, so the silence may be anybody's fault.
     stalled: Option<Time>,
-    /// Whether it has been silent since this machine's boot.
-    may_be_booting: bool,
+    /// The time of this machine's boot, until the owner has asked for a lease without being suspected.
+    booted: Option<Time>,
 }
 
 #[derive(Debug)]
@@ -77,7 +77,9 @@ impl Claims {
 
     pub fn heard(&mut self, step: &Step<'_>, owner: SiteId, duration: Millis) {
         if let Some(watch) = self.watches.get_mut(&owner) {
-            (watch.heard, watch.may_be_booting) = ((step.now.uptime, duration.min(LEASE_MAX)), false);
+            watch.heard = (step.now.uptime, duration.min(LEASE_MAX));
+            // A suspected owner keeps its grace, or a takeover would overtake its refutation.
+            watch.booted.take_if(|_| step.state.suspicion(&owner).is_none());
         }
     }
 
@@ -113,11 +115,10 @@ impl Claims {
         watched.remove(&me);
         self.next_look = now.uptime.after(Millis(watched.len() as u64 / OWNERS_PER_MS));
         self.watches.retain(|owner, _| watched.contains_key(owner));
-        let may_be_booting = std::mem::take(&mut self.has_rebooted);
+        let booted = std::mem::take(&mut self.has_rebooted).then_some(now.uptime);
         for (site, is_holder) in watched {
             let watch = self.watches.entry(site);
-            let watch =
-                watch.or_insert(Watch { heard: (now.uptime, state.lease_time()), stalled: None, may_be_booting });
+            let watch = watch.or_insert(Watch { heard: (now.uptime, state.lease_time()), stalled: None, booted });
             let (silence, duration) = (now.uptime.since(watch.heard.0).0, watch.heard.1.0);
             let timeout = if is_holder { duration * 3 / 4 } else { duration };
             if state.suspicion(&site).is_some() || silence <= timeout {
@@ -166,14 +167,14 @@ impl Claims {
 
     /// Whether a suspected owner still has its grace.
     fn waits(&self, step: &Step<'_>, owner: &SiteId, copy: &Held<'_>) -> bool {
-        let Some(Watch { heard: (heard, duration), stalled, may_be_booting }) = self.watches.get(owner).copied() else {
+        let Some(Watch { heard: (heard, duration), stalled, booted }) = self.watches.get(owner).copied() else {
             return true;
         };
         let lease_end = (copy.tried > Tried::Nothing).then(|| heard.after(duration));
         let runs = |from: Option<Time>, leases: u64| {
             from.is_some_and(|from| step.now.uptime < from.after(Millis(leases * step.state.lease_time().0)))
         };
-        let boot = may_be_booting.then(|| stalled.unwrap_or(heard));
+        let boot = booted.map(|booted| stalled.unwrap_or(booted));
         runs(boot, BOOT_GRACE) || runs(stalled, OUTAGE_GRACE) || runs(lease_end, MEMORY_GRACE)
     }
 }

@@ -201,7 +201,7 @@ fn a_standby_that_has_booted_gives_a_silent_owner_time_to_boot_but_not_for_ever(
         assert_eq!(bench.owner(), site(owner), "{late} ms after the others");
         bench.cuts = cuts;
         bench.run(16_000);
-        assert_eq!(bench.owner(), site(1), "the grace ends with the owner's first request");
+        assert_eq!(bench.owner(), site(1), "the grace ends with the owner's return");
     }
 }
 
