@@ -49,7 +49,8 @@ async fn typed(line: &str, script: impl Fn(&str, usize) -> Answer + Send + Sync 
     tokio::spawn(axum::serve(listener, axum::Router::new().fallback(handler)).into_future());
     let line = format!("godwit --api {} {line}", socket.display());
     let error = match Cli::try_parse_from(line.split(' ')) {
-        Ok(cli) => run(cli).await.err().map(|error| error.text(true)),
+        // Boxed, because a test with several commands would otherwise overflow its thread's stack.
+        Ok(cli) => Box::pin(run(cli)).await.err().map(|error| error.text(true)),
         Err(usage) => Some(usage.to_string()),
     };
     let requests = requests.lock().clone();
