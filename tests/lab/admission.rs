@@ -181,8 +181,8 @@ fn another_operator_gets_no_image_by_naming_its_id() -> Result<()> {
     let (ours, theirs) = (mesh.node(1), mesh.node(2));
     mesh.nodes.iter().try_for_each(|node| workload::load_image(node.site()))?;
     // The fleet's record has the id, and its site has lost the image before ours may run it.
-    ours.say(&["drain"])?;
-    theirs.say(&words(&deploy("--name lent --replicas 1 --no-wait --sites s1")))?;
+    mesh.nodes.iter().try_for_each(|node| node.say(&["drain"]).map(drop))?;
+    theirs.say(&words(&deploy("--name lent --replicas 1 --no-wait --sites s1,s2")))?;
     theirs.site().shell(&format!("docker rmi {IMAGE}"))?;
     ours.say(&["drain", "--off"])?;
     mesh.until("our site refuses the fleet", LONG, |_| {
