@@ -181,10 +181,12 @@ fn another_operator_gets_no_image_by_naming_its_id() -> Result<()> {
     let (ours, theirs) = (mesh.node(1), mesh.node(2));
     mesh.nodes.iter().try_for_each(|node| workload::load_image(node.site()))?;
     // The fleet's record has the id, and its site has lost the image before ours may run it.
-    mesh.nodes.iter().try_for_each(|node| node.say(&["drain"]).map(drop))?;
-    theirs.say(&words(&deploy("--name lent --replicas 1 --no-wait --sites s1,s2")))?;
+    ours.say(&["drain"])?;
+    theirs.say(&words(&deploy("--name lent --replicas 0 --no-wait --sites s1,s2")))?;
+    theirs.say(&["drain"])?;
     theirs.site().shell(&format!("docker rmi {IMAGE}"))?;
     ours.say(&["drain", "--off"])?;
+    theirs.say(&words("scale lent=1 --no-wait"))?;
     mesh.until("our site refuses the fleet", LONG, |_| {
         let fleet = theirs.say(&words("fleets lent"))?;
         ensure!(fleet.contains("cannot get the image"), "{fleet}");
