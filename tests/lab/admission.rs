@@ -186,7 +186,8 @@ fn another_operator_gets_no_image_by_naming_its_id() -> Result<()> {
     theirs.say(&["drain"])?;
     theirs.site().shell(&format!("docker rmi {IMAGE}"))?;
     ours.say(&["drain", "--off"])?;
-    theirs.say(&words("scale lent=1 --no-wait"))?;
+    // The command fails if the obstacle is known before it returns.
+    drop(theirs.say(&words("scale lent=1 --no-wait")));
     mesh.until("our site refuses the fleet", LONG, |_| {
         let fleet = theirs.say(&words("fleets lent"))?;
         ensure!(fleet.contains("cannot get the image"), "{fleet}");

@@ -55,7 +55,7 @@ fn a_container_stands_while_the_source_is_silent_that_has_part_of_its_memory() -
 
 #[test]
 fn migrate_fails_if_the_container_has_lost_its_memory_with_its_source() -> Result<()> {
-    let mesh = Mesh::joined_in_lab(&["--rate", "100mbit"], &[(); 4].map(|()| Settings::usual()))?;
+    let mesh = Mesh::joined_in_lab(&["--rate", "10mbit"], &[(); 4].map(|()| Settings::usual()))?;
     let (source, target, asking) = (mesh.node(1), mesh.node(2), mesh.node(4));
     mesh.deploy(source, asking, &Load::new("halved", 256).with("--mode", "post-copy"))?;
     let events = mesh.events(target)?;
