@@ -62,7 +62,7 @@ fn trials() -> Vec<Trial> {
         .iter()
         .map(|scenario| Trial::test(format!("memory_is_right_when_a_task_{scenario}"), || serves(scenario)))
         .collect();
-    let tests: [(&str, Test); 21] = [
+    let tests: [(&str, Test); 22] = [
         ("memory_that_tasks_share_is_right_in_all_of_them", || serves_shared(restored::SHARES)),
         ("a_page_that_comes_while_its_mapping_moves_is_not_lost", || serves_shared(restored::KEEPS_MOVING)),
         ("shared_memory_that_came_ahead_travels_only_if_it_was_written_since", || {
@@ -74,6 +74,7 @@ fn trials() -> Vec<Trial> {
         ("a_source_that_sends_what_nobody_asked_for_is_refused", a_source_that_sends_what_nobody_asked_for_is_refused),
         ("a_new_service_goes_on_with_shared_memory", a_new_service_goes_on_with_shared_memory),
         ("pages_of_the_store_do_not_travel", pages_of_the_store_do_not_travel),
+        ("keep_alives_do_not_count_as_late_pages", keep_alives_do_not_count_as_late_pages),
         ("a_lost_connection_costs_no_page", a_lost_connection_costs_no_page),
         ("a_damaged_batch_is_fetched_again", a_damaged_batch_is_fetched_again),
         ("a_silent_source_is_reported_and_its_return_too", a_silent_source_is_reported_and_its_return_too),
@@ -218,6 +219,20 @@ fn pages_of_the_store_do_not_travel() -> Result<(), Failed> {
     let progress = ended(service)?;
     check(progress.by_store == (PAGES - PAGES / 64) as u64, &progress)?;
     check(progress.by_fault + progress.by_push == (PAGES / 64) as u64, &progress)?;
+    world.guard_ended_well()
+}
+
+fn keep_alives_do_not_count_as_late_pages() -> Result<(), Failed> {
+    let mut world = World::new(20_000)?;
+    let mut store = MemoryStore::default();
+    (0..PAGES).for_each(|index| store.insert(PID, BASE + index as u64 * PAGE, &page(index)));
+    let service = world.service(store, Weather::Fair)?;
+    service.tasks_may_run();
+    wait_for(|| service.progress().wire_bytes > 0)?;
+    world.restore("reads_by_four_threads")?;
+    world.restored_is_right()?;
+    let progress = ended(service)?;
+    check(progress.late_root == [0; 32], &progress)?;
     world.guard_ended_well()
 }
 

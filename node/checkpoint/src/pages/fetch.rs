@@ -90,7 +90,9 @@ impl Worker {
         let progress = &mut self.state.progress;
         progress.wire_bytes += batch.wire_bytes;
         // A restarted service never sees `released`; it only learns from the guard that the restore has finished.
-        if self.shared.released() || progress.restored {
+        let is_late = self.shared.released() || progress.restored;
+        // A batch without entries is a keep-alive.
+        if is_late && !batch.entries.is_empty() {
             progress.late_root =
                 blake3::Hasher::new().update(&progress.late_root).update(batch.hash.as_bytes()).finalize().into();
         }
