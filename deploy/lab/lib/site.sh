@@ -84,6 +84,9 @@ site_power_cut() {
   fi
   site_kill "$1"
   ! mountpoint -q "$disk" || wait_for 20 umount -q "$disk" || die "power-cut: the disk of site $1 is still in use"
+  # A mount namespace that was made meanwhile, as for a vehicle of another lab, has a copy of the mount. Removing the mount point
+  # detaches every copy.
+  rmdir "$disk" && mkdir "$disk"
   # A mount before the last user has gone would get the same dead file system.
   wait_for 20 is_detached "$disk.img" || die "power-cut: the disk of site $1 is still in use"
 }
