@@ -2,7 +2,7 @@
 //!
 //! Invariant: no IO. The mesh gives up no container by itself, except the members of every-site fleets.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use godwit_protocol::ephemeral::{SILENCE, is_marked};
 use godwit_protocol::fleet::Rule;
@@ -41,11 +41,19 @@ impl State {
         Caveats { is_ephemeral: self.is_ephemeral(site), lacks_commands }
     }
 
-    /// The argument of [`godwit_protocol::site::Site::set_caveats`].
+    /// The first argument of [`godwit_protocol::site::Site::set_caveats`].
     #[must_use]
     pub fn all_caveats(&self) -> BTreeMap<SiteId, Caveats> {
         let all = self.members().map(|member| (member.site, self.caveats(&member.site)));
         all.filter(|(_, caveats)| *caveats != Caveats::default()).collect()
+    }
+
+    /// The protected containers that have a standby which is not ephemeral. Empty in a mesh without ephemeral sites.
+    #[must_use]
+    pub fn with_lasting_standby(&self) -> BTreeSet<ContainerId> {
+        let ephemeral = BTreeSet::from_iter(self.ephemeral_sites());
+        let has_one = |id: &ContainerId| self.standby(id).is_some_and(|standby| !ephemeral.contains(&standby.site));
+        self.protections().take_while(|_| !ephemeral.is_empty()).filter(has_one).collect()
     }
 
     /// All ephemeral members.

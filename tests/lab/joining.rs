@@ -218,6 +218,19 @@ fn a_lost_ephemeral_site_is_removed_with_its_every_site_member_and_stays_for_any
     ensure!(first.container("kept")?.local && offer.contains("the site is ephemeral"), "{offer}");
     mesh.moves_and_settles("kept", "s1", "s3")?;
     first.say(&["rm", "--force", "kept"])?;
+
+    // A replica's volume has no name, and is an only copy too.
+    first.say(&["deploy", "--name", "cache", "--replicas", "2", "-v", "/data", IMAGE, "--", "--memory-mb", "4"])?;
+    ensure!(first.container("cache")?.local && first.container("cache-2")?.local, "a replica is at an ephemeral site");
+    let offer = format!("{:?}", mesh.migrate(&first, "cache-2", None)?);
+    ensure!(first.container("cache-2")?.local && offer.contains("the site is ephemeral"), "{offer}");
+    first.say(&["rm", "--force", "cache"])?;
+    first.say(&["deploy", "--name", "web", "--replicas", "3", IMAGE, "--", "--memory-mb", "4"])?;
+    let are_local = first.container("web")?.local && first.container("web-2")?.local && first.container("web-3")?.local;
+    ensure!(!are_local, "no replica without volumes is at an ephemeral site");
+    let offer = mesh.migrate(&first, "web", None)?;
+    ensure!(offer.state == "done" && !format!("{offer:?}").contains("the site is ephemeral"), "{offer:?}");
+    first.say(&["rm", "--force", "web"])?;
     has(&mesh, 3, 4)?;
 
     first.say(&["mesh", "set", "ephemeral_silence_ms=1000"])?;

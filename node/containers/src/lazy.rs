@@ -266,6 +266,7 @@ impl LifecycleOps for LazyRuntime {
 impl ImageOps for LazyRuntime {
     delegate! {
         image_present(image: ImageId) -> bool;
+        image_has_volumes(image: ImageId) -> bool;
         obtain_image(reference: String) -> ImageId;
         obtain_anonymously(reference: String) -> ImageId;
         is_public(reference: String, image: ImageId) -> bool;

@@ -156,6 +156,11 @@ pub trait ImageOps: Send + Sync + Debug {
         Box::pin(std::future::ready(Ok(false)))
     }
 
+    /// Whether an image that is present declares a volume.
+    fn image_has_volumes(&self, _image: ImageId) -> Answer<'_, bool> {
+        Box::pin(std::future::ready(Ok(false)))
+    }
+
     /// All of the engine's images, intermediate ones included.
     fn images(&self) -> Answer<'_, Vec<Layered>>;
 

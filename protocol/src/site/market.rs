@@ -342,6 +342,7 @@ impl Site {
         let size = Some(FileBytes(self.file_bytes(&offer.container))).filter(|size| size.0.0 > 0);
         let essential = size.iter().fold(files, Attributes::with);
         let essential = self.early_consent(&offer.container, &essential).iter().fold(essential, Attributes::with);
+        let essential = self.offered_volumes(&offer.container).iter().fold(essential, Attributes::with);
         let essential = self.wanted_back(&offer).iter().fold(essential, Attributes::with);
         self.placement
             .stays

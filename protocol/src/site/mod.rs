@@ -115,7 +115,7 @@ pub struct Site {
     config: Config,
     members: BTreeMap<SiteId, Role>,
     identities: BTreeMap<SiteId, SiteIdentity>,
-    caveats: BTreeMap<SiteId, Caveats>,
+    only_copies: only_copies::OnlyCopies,
     containers: BTreeMap<ContainerId, Known>,
     /// Index: the containers that this site owns, so that no periodic work grows with the mesh's containers.
     owned: BTreeSet<ContainerId>,
@@ -324,7 +324,7 @@ impl Site {
             config,
             members: BTreeMap::new(),
             identities: BTreeMap::new(),
-            caveats: BTreeMap::new(),
+            only_copies: only_copies::OnlyCopies::default(),
             containers: BTreeMap::new(),
             owned: BTreeSet::new(),
             followers: BTreeSet::new(),

@@ -2,15 +2,17 @@
 //!
 //! The rule binds no ledger: the bidder declines, and the source refuses a winner that has bid all the same.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
 
 use super::Site;
+use crate::attributes::Tag;
 use crate::constraints::Constraints;
 use crate::fleet::{FleetSlot, Slot};
 use crate::handoff::Open;
 use crate::operator::Home;
 use crate::returns::Returning;
-use crate::volume::{is_read_only_copy, names_in};
 use crate::{ContainerId, SiteId, ephemeral};
 
 /// The properties for which a site gets data only if a user names it.
@@ -50,27 +52,78 @@ impl Caveats {
     }
 }
 
+/// The attribute of an offer whose replica may have volumes. They have no names, so the ledger does not list them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct WithVolumes;
+
+// Asserted by the container's owner, in its offer.
+// Checked by nobody: it only keeps that container from some bidders.
+impl Tag for WithVolumes {
+    const TAG: u16 = 211;
+    const CRITICAL: bool = false;
+}
+
+/// What the host has told the site for this rule.
+#[derive(Clone, Debug, Default)]
+pub(super) struct OnlyCopies {
+    caveats: BTreeMap<SiteId, Caveats>,
+    with_lasting_standby: BTreeSet<ContainerId>,
+    without_volumes: BTreeSet<ContainerId>,
+}
+
 impl Site {
-    /// Takes the members that have caveats. The host calls this after each block.
-    pub fn set_caveats(&mut self, caveats: BTreeMap<SiteId, Caveats>) {
-        self.caveats = caveats;
+    /// Takes the members that have caveats, and the containers whose standby is not ephemeral. The host calls this after each block.
+    pub fn set_caveats(&mut self, caveats: BTreeMap<SiteId, Caveats>, with_lasting_standby: BTreeSet<ContainerId>) {
+        (self.only_copies.caveats, self.only_copies.with_lasting_standby) = (caveats, with_lasting_standby);
+    }
+
+    /// Takes the local replicas that are known to have no volume. Any other counts as an only copy.
+    pub fn set_replicas_without_volumes(&mut self, replicas: BTreeSet<ContainerId>) {
+        self.only_copies.without_volumes = replicas;
     }
 
     /// Why a container with its group goes to a site only by a command that names the site.
     #[must_use]
     pub fn named_only(&self, container: &ContainerId, site: &SiteId) -> Option<NamedOnly> {
-        let (caveats, attributes) = (self.caveats.get(site)?, self.container_attributes(container));
-        let is_replica = attributes.get().is_some_and(|its: FleetSlot| matches!(its.slot, Slot::Replica(_)));
+        self.check_caveats(container, site, self.only_copies.with_lasting_standby.contains(container))
+    }
+
+    /// Whether a site may keep a container's checkpoints, which are never the only copy.
+    pub(super) fn may_be_standby(&self, container: &ContainerId, site: &SiteId) -> bool {
+        self.check_caveats(container, site, true).is_none()
+    }
+
+    fn check_caveats(&self, container: &ContainerId, site: &SiteId, has_other_copy: bool) -> Option<NamedOnly> {
+        let caveats = self.only_copies.caveats.get(site)?;
         // Its fleet could have started it there.
-        if is_replica && names_in(attributes).iter().all(|name| is_read_only_copy(name)) {
+        if self.is_replica(container) && !self.may_have_volumes(container) {
             return None;
         }
-        let is_home = attributes.get().is_some_and(|home: Home| home.site == *site);
+        let is_home = self.container_attributes(container).get().is_some_and(|home: Home| home.site == *site);
         let caveats = Caveats {
-            is_ephemeral: caveats.is_ephemeral && !self.versions.protected.contains(container),
+            is_ephemeral: caveats.is_ephemeral && !has_other_copy,
             lacks_commands: caveats.lacks_commands && !is_home,
         };
         caveats.against(site, &self.constraints(container))
+    }
+
+    fn is_replica(&self, container: &ContainerId) -> bool {
+        self.container_attributes(container).get().is_some_and(|its: FleetSlot| matches!(its.slot, Slot::Replica(_)))
+    }
+
+    /// Only a replica's owner can find this out. Other sites read it from the offer.
+    fn may_have_volumes(&self, replica: &ContainerId) -> bool {
+        if self.owned.contains(replica) {
+            return !self.only_copies.without_volumes.contains(replica);
+        }
+        let mut offers = self.offers.values().filter(|open| open.body.container == *replica);
+        offers.any(|open| self.offer_attributes(&open.id).has::<WithVolumes>())
+    }
+
+    /// The attribute for an offer of a local container, in a mesh where it matters.
+    pub(super) fn offered_volumes(&self, container: &ContainerId) -> Option<WithVolumes> {
+        let matters = !self.only_copies.caveats.is_empty() && self.is_replica(container);
+        (matters && self.may_have_volumes(container)).then_some(WithVolumes)
     }
 
     /// Why a site may not win an offer. The site that a return prefers is the ledger's choice, and no user's.
@@ -95,6 +148,6 @@ impl Site {
     }
 
     pub(super) fn is_ephemeral(&self, site: &SiteId) -> bool {
-        self.caveats.get(site).is_some_and(|its| its.is_ephemeral)
+        self.only_copies.caveats.get(site).is_some_and(|its| its.is_ephemeral)
     }
 }

@@ -60,7 +60,7 @@ impl Site {
         }
         let is_able = |(site, has): &(&SiteId, &Capacity)| {
             self.is_eligible(site)
-                && self.named_only(container, site).is_none()
+                && self.may_be_standby(container, site)
                 && has.platform.architecture == offer.needs.architecture
                 && self.fits(&offer, site, has).is_ok()
                 && !self.is_incompatible(now, site, container)
@@ -95,7 +95,7 @@ impl Site {
             // A container without a limit may grow to any size before its takeover.
             && self.check_guest_memory(container, Bytes(u64::MAX)).is_ok()
             && self.check_constraints(&source, container).is_ok()
-            && self.named_only(container, &self.config.me).is_none()
+            && self.may_be_standby(container, &self.config.me)
             && self.profile(container).is_some_and(|profile| self.moves(&profile))
             && self.allot_here(container, &Default::default()).is_ok()
             && needs.architecture == self.config.platform.architecture

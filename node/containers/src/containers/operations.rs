@@ -182,6 +182,10 @@ impl<E: Engine> ImageOps for Containers<E> {
         Box::pin(within("ask a registry", None, QUICK, async move { self.engine.is_public(&reference, image).await }))
     }
 
+    fn image_has_volumes(&self, image: ImageId) -> Answer<'_, bool> {
+        Box::pin(within("inspect an image", None, QUICK, self.engine.image_has_volumes(image)))
+    }
+
     fn image_present(&self, image: ImageId) -> Answer<'_, bool> {
         Box::pin(within("look for an image", None, QUICK, self.touch_image(image)))
     }

@@ -135,6 +135,11 @@ pub trait Engine: Clone + Send + Sync + 'static {
         std::future::ready(Ok(Vec::new()))
     }
 
+    /// Whether an image declares a volume.
+    fn image_has_volumes(&self, _image: ImageId) -> impl Future<Output = Result<bool, ErrorKind>> + Send {
+        std::future::ready(Ok(false))
+    }
+
     /// Whether an image is here.
     fn has_image(&self, image: ImageId) -> impl Future<Output = Result<bool, ErrorKind>> + Send;
 

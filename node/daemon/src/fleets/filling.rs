@@ -37,7 +37,7 @@ impl Commands {
         if self.event_loop.core(|core| core.is_cut_off()).await? {
             return Box::pin(self.fill_alone(fleet, &slot, revision)).await;
         }
-        self.room_for(fleet, &self.fleet_spec(fleet, revision).await?.deploy, false).await?;
+        self.room_for(fleet, revision, &self.fleet_spec(fleet, revision).await?.deploy, false).await?;
         self.fetch_slot_volumes(fleet, &slot, revision).await?;
         Ok(self.event_loop.append(FleetChange::Claim(slot, revision).of(fleet.id)).await.map(drop)?)
     }
@@ -109,7 +109,7 @@ impl Commands {
         while self.is_slot_held(fleet.id, slot) {
             tokio::time::sleep(REFILL_POLL).await;
         }
-        self.room_for(fleet, &spec.deploy, false).await?;
+        self.room_for(fleet, revision, &spec.deploy, false).await?;
         if matches!(slot, Slot::Replica(_)) {
             self.fetch_replicas_volumes(fleet, slot, revision).await?;
         }

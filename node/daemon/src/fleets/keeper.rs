@@ -23,6 +23,7 @@ use tokio::time::sleep;
 use tracing::{debug, warn};
 
 use super::filling::is_bound_vacancy;
+use super::only_copies::named_only;
 use super::turns::OwnTurn;
 use super::{Commands, Setback};
 use crate::activity::Request;
@@ -60,6 +61,7 @@ struct Lanes {
 impl Commands {
     /// Starts the keeper of this site's duties, and the keeper that removes what fleets have left.
     pub fn keep_fleets(self: Arc<Self>) {
+        self.keep_replica_volumes();
         let define = |name, purpose| self.context.keepers.define(name, purpose).woken_by(changes(&self.context.ledger));
         let keeper = define("fleets", "derive this site's duties for fleets").paced(PAUSE.0);
         let lanes = Lanes {
@@ -210,7 +212,9 @@ impl Commands {
     }
 
     async fn bid(&self, fleet: &Fleet, revision: u32, is_open: bool) -> Result<(), Setback> {
-        let room = async { self.room_for(fleet, &self.admit_fleet(fleet, revision).await?.0.deploy, true).await }.await;
+        let room =
+            async { self.room_for(fleet, revision, &self.admit_fleet(fleet, revision).await?.0.deploy, true).await }
+                .await;
         if room.is_ok() || is_open {
             let has = self.event_loop.capacity().await?;
             let (network, load) = (
@@ -228,7 +232,14 @@ impl Commands {
 
     /// The number of further members that fit, if any does. The operator's own may share the processors, and its members of a
     /// fleet of every site need no room, as in a deployment.
-    pub(super) async fn room_for(&self, fleet: &Fleet, deploy: &Deploy, is_bid: bool) -> Result<u16, Setback> {
+    pub(super) async fn room_for(
+        &self,
+        fleet: &Fleet,
+        revision: u32,
+        deploy: &Deploy,
+        is_bid: bool,
+    ) -> Result<u16, Setback> {
+        self.check_only_copy(fleet, revision, deploy).await?;
         let (is_own, limits) = (self.context.has_operator_of(fleet.home()), &self.context.config.limits);
         let has = self.event_loop.capacity().await?;
         let (cpu, memory) = (
@@ -382,7 +393,10 @@ impl Site<'_> {
         let is_stranded = |(client, site): &(ClientId, SiteId)| {
             let slot = Slot::Client(*client);
             self.volumes(&slot).kept().first().is_some_and(|kept| kept.entry.site == core.context.me)
-                && !(fleet.allows(state, site) && core.site.is_accepting(now(), site) && self.can_gather(&slot, site))
+                && !(fleet.allows(state, site)
+                    && named_only(state, fleet, site).is_none()
+                    && core.site.is_accepting(now(), site)
+                    && self.can_gather(&slot, site))
         };
         let waiting = waiting_clients(state, fleet, |site| core.site.announced(now(), site)?.get());
         waiting.into_iter().filter(is_stranded).map(|(client, _)| client).collect()

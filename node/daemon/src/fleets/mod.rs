@@ -10,6 +10,7 @@ mod filling;
 mod holds;
 mod keeper;
 mod lasting;
+mod only_copies;
 mod spec;
 mod succession;
 mod supply;

@@ -37,7 +37,8 @@ impl Host {
             }
         }
         self.core.site.set_hosting(self.context.hosting(self.core.ledger.state()));
-        self.core.site.set_caveats(self.core.ledger.state().all_caveats());
+        let state = self.core.ledger.state();
+        self.core.site.set_caveats(state.all_caveats(), state.with_lasting_standby());
         self.core.routes.follow_attempts(self.core.ledger.committed());
         self.measure();
         // Publish the snapshot before acknowledging any record, so that a read after a write sees the block.

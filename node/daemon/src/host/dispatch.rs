@@ -187,7 +187,7 @@ impl Host {
         self.core.site.recover_extensions(state.site_extensions());
         self.core.site.recover_identities(state.identities());
         self.core.site.set_hosting(self.context.hosting(state));
-        self.core.site.set_caveats(state.all_caveats());
+        self.core.site.set_caveats(state.all_caveats(), state.with_lasting_standby());
         self.core.site.recover_trials(state.trials());
         self.core.site.recover_protections(state.protections().collect());
         let effects = self.core.site.recover(now, roles, containers, open, &self.core.journaled);

@@ -248,6 +248,10 @@ impl Engine for DockerRuntime {
         Ok(serde_json::to_value(declared).ok().and_then(|declared| HealthCheck::of_image(&declared)))
     }
 
+    async fn image_has_volumes(&self, image: ImageId) -> Result<bool, ErrorKind> {
+        Ok(self.expect_image(image).await?.config.volumes.is_some_and(|paths| !paths.is_empty()))
+    }
+
     async fn image_ports(&self, image: ImageId) -> Result<Vec<String>, ErrorKind> {
         Ok(self.expect_image(image).await?.config.exposed_ports.unwrap_or_default())
     }

@@ -370,6 +370,10 @@ impl Engine for Runc {
         Ok(HealthCheck::of_image(&self.images.get(image)?.run.healthcheck))
     }
 
+    async fn image_has_volumes(&self, image: ImageId) -> Result<bool, ErrorKind> {
+        Ok(self.images.get(image)?.run.volumes.is_some_and(|paths| !paths.is_empty()))
+    }
+
     async fn image_ports(&self, image: ImageId) -> Result<Vec<String>, ErrorKind> {
         Ok(self.images.get(image)?.run.exposed_ports.into_iter().flat_map(|ports| ports.into_keys()).collect())
     }
