@@ -211,6 +211,12 @@ fn a_project_and_a_fleet_are_backed_up_and_restored_by_their_names() -> Result<(
     says(node, "godwit backup create till; godwit rm --force till; godwit volume rm sales-s1", "of till-s1")?;
     says(node, "godwit backup restore till; godwit exec till-s1 cat /data/f", "monday")?;
     ensure!(node.fleet("till")?.ready_at().len() == 1);
+
+    let options = "--every-site -v junk:/data --stop-timeout 0 registry.invalid/shop:1";
+    says(node, &format!("godwit deploy --name fussy {options} -- sh -c 'test ! -e /data/bad && exec sleep 100000'"), "")?;
+    inside(node, "fussy-s1", ": >/data/bad")?;
+    says(node, "godwit backup create fussy; godwit rm --force fussy; godwit volume rm junk-s1", "of fussy-s1")?;
+    refused(godwit(node, "backup restore fussy"), "has 0 of 1 ready")?;
     refused(godwit(node, "backup restore nothing"), "there is no backup")
 }
 

@@ -37,7 +37,10 @@ fn a_backup_is_verified_in_a_copy_that_disturbs_nothing_and_is_removed_even_afte
     has_no_copy(node)?;
     let traces = "godwit exec db cat /data/starts /host/starts | wc -l; godwit logs peer 2>&1 | grep -c url:/start";
     says(node, traces, "2 1 status")?;
-    says(node, "godwit backup create peer; godwit backup verify peer", "has no health check")?;
+    says(node, "godwit backup create peer --memory; godwit backup verify peer", "has no health check")?;
+    node.site().shell("cd /opt/lib/godwit; mv criu itself; cp /bin/false criu")?;
+    refused(godwit(node, "backup verify peer"), "its memory cannot be restored")?;
+    node.site().shell("cd /opt/lib/godwit; mv itself criu")?;
     says(node, "godwit backup create --volume data >id; godwit backup verify $(cut -d' ' -f2 id)", "verified")?;
 
     inside(node, "db", "echo bad >/data/f")?;

@@ -214,7 +214,7 @@ pub struct RestoredProject {
     pub restored: Vec<RestoredBackup>,
     /// The fleets that were defined again.
     pub fleets: Vec<String>,
-    /// For each service or member that was not restored: its name, the error and the remedy.
+    /// For each service or member that was not restored, and each fleet that is not ready: its name, the error and the remedy.
     pub failed: Vec<String>,
     /// Remarks for the user.
     pub notes: Vec<String>,

@@ -12,7 +12,7 @@ use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::handles::ReadApi;
 use godwit_api::operation::{Operation, Target};
 use godwit_api::tenancy::Tenancy;
-use godwit_api::view::{BackupView, ContainerView, RestoreBackup, RestoreProject, RestoredProject};
+use godwit_api::view::{BackupView, ContainerView, RestoreBackup, RestoreProject, RestoredProject, SlotState};
 use godwit_containers::traits::ImageOps;
 use godwit_deadline::scaled;
 use godwit_ledger::state::State;
@@ -375,7 +375,13 @@ impl ProjectRestore {
             let view = self.site.reads.fleet(&self.site.fleet(&id)?).await?;
             if view.settled || Instant::now() > until {
                 let note = || format!("the fleet {0} has {1}: see `godwit fleets {0}`", view.name, view.readiness());
-                self.report.notes.extend((view.ready() < view.slots.len()).then(note));
+                // A member may be absent with its client or during a drain, or asleep.
+                let has_failed = view.slots.iter().any(|slot| {
+                    !matches!(slot.state, SlotState::Ready | SlotState::Asleep | SlotState::Drained)
+                        && !slot.is_clients_vacancy()
+                });
+                let list = if has_failed { &mut self.report.failed } else { &mut self.report.notes };
+                list.extend((view.ready() < view.slots.len()).then(note));
                 return Ok(());
             }
         }

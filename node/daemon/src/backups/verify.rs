@@ -95,8 +95,9 @@ impl Commands {
         blocking(move || note().map_err(unsaved)).await?;
         let judged = async {
             let mut report = restore.await?;
-            (report.notes, report.failed) = Default::default();
-            let lacks_memory = report.backup.memory && !report.resumed;
+            // The other notes of a restore are advice for a container that stays.
+            report.notes.clone_from(&report.failed);
+            let lacks_memory = report.backup.memory && !report.resumed && report.failed.is_empty();
             report
                 .notes
                 .extend(lacks_memory.then(|| "its memory was not restored, so only its files are verified".to_owned()));

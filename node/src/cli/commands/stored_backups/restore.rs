@@ -59,7 +59,8 @@ Examples:
   godwit backup verify db
   godwit backup verify 4f1c09ab --site porto --timeout 20m
 
-The copy has no ports, and reaches neither its host, nor other containers, nor the Internet.")]
+The copy has no ports, and reaches neither its host, nor other containers, nor the Internet.
+Exit code 1 if it does not become healthy, or if the saved memory cannot be restored; `--files-only` leaves that out.")]
 pub struct VerifyArgs {
     /// A backup's id, or a container's name for its newest backup
     backup: String,
@@ -165,12 +166,13 @@ pub(super) async fn verify(api: &ApiClient, args: VerifyArgs, out: Out) -> Resul
     let answer = with_progress(api, &request.backup, &title, api.post(&["v1", "restores"], &request), out);
     let verified: RestoredBackup =
         until_interrupted(answer, "the verification", "the site removes the copy by itself").await?;
-    out.show(&verified, |RestoredBackup { backup, site_name, .. }| {
+    out.show(&verified, |RestoredBackup { backup, site_name, failed, .. }| {
         let (names, taken) = (subject(backup, ", "), moment(backup.taken_ms));
-        format!("verified {} of {names}, taken {taken:.19} UTC, at {site_name}\n", backup.backup)
+        let part = if failed.is_empty() { "" } else { "a part of " };
+        format!("verified {part}{} of {names}, taken {taken:.19} UTC, at {site_name}\n", backup.backup)
     })?;
-    remark(&verified.notes, out);
-    Ok(())
+    remark(&Vec::from_iter(remarks(&verified).cloned()), out);
+    check_complete(&verified.failed, &format!("the verification of {}", subject(&verified.backup, ", ")))
 }
 
 fn lines(RestoredBackup { backup, site_name, containers, volumes, resumed, .. }: &RestoredBackup) -> String {
