@@ -33,6 +33,9 @@ const PROGRAM_WAIT: Duration = Duration::from_secs(5);
 /// The name of the check of the genesis, which warns if this site is not a founder.
 pub const GENESIS: &str = "genesis";
 
+/// The name of the check of the clock's synchronisation.
+pub const CLOCK: &str = "clock";
+
 /// Runs all checks of this module.
 pub async fn checks(config: &Config) -> Vec<CheckResult> {
     let site = key::read(&config.key).map(|key| SiteId::from(key.verifying_key()));
@@ -157,7 +160,7 @@ fn port(listen: &Multiaddr, held: &[Multiaddr]) -> CheckResult {
 
 /// Validators whose clocks differ refuse each other's blocks.
 pub async fn clock() -> CheckResult {
-    let name = "clock";
+    let name = CLOCK;
     let remedy = "start a time service, for example chrony or systemd-timesyncd";
     if let Some(text) = stdout_of("chronyc", &["-n", "tracking"]).await {
         let disciplined =

@@ -30,7 +30,7 @@ use libp2p::Multiaddr;
 use serde::Serialize;
 
 use crate::cli::checks;
-use crate::cli::checks::check::{Verdict, checks_table};
+use crate::cli::checks::check::{CheckResult, Verdict, checks_table};
 use crate::cli::passages::newcomer_text;
 
 const POLL: Duration = Duration::from_millis(200);
@@ -95,7 +95,7 @@ fn check_not_held(config: &Config) -> Result<(), CliError> {
     Err(CliError::Input { what: "start the site".to_owned(), reason, remedy })
 }
 
-/// Checks the machine, starts the site unless it runs, and prints how to reach it.
+/// Checks the machine, starts the site unless it runs, and prints how to reach it. Fails afterwards if a check still does.
 async fn launch(
     file: &Path,
     config: &Config,
@@ -105,8 +105,9 @@ async fn launch(
 ) -> Result<(), CliError> {
     check_not_held(config)?;
     unfinished::forget(config);
+    let mut has_passed = false;
     if !service::is_running(config) {
-        check_machine(config, runs_containers, !args.no_fix, out).await;
+        has_passed = check_machine(config, runs_containers, !args.no_fix, out).await;
         if args.no_start {
             let written = serde_json::json!({ "config": file });
             return out.show(&written, |_| format!("start the site with `godwit -c {} run`\n", file.display()));
@@ -130,7 +131,17 @@ async fn launch(
     };
     out.show(&Started { site, name, role, mesh, mesh_name, dashboard, link, fingerprint }, started_text)?;
     moves.iter().filter(|text| !text.is_empty()).for_each(|text| out.remark(text.trim_end()));
-    Ok(())
+    if has_passed {
+        return Ok(());
+    }
+    let mut failed = findings(config, runs_containers && role != Some(Role::Observer)).await;
+    // A machine that has just booted synchronises its clock by itself, and `godwit health` reports a clock that stays wrong.
+    failed.retain(|check| check.verdict == Verdict::Fail && check.name != checks::site::CLOCK);
+    if failed.is_empty() {
+        return Ok(());
+    }
+    let names = failed.into_iter().map(|check| check.name).collect::<Vec<_>>().join(", ");
+    Err(CliError::Verdict(format!("the site runs, but these checks fail: {names}; `godwit doctor` has the remedies")))
 }
 
 /// The mesh's machines, once the site has heard all that are connected to it, or after [`GOSSIP_WAIT`].
@@ -147,14 +158,28 @@ async fn heard_machines(api: &ApiClient) -> Option<MachinesView> {
     }
 }
 
-/// Runs `doctor`, and prints what fails. A site without an engine can still validate, so nothing here stops the start.
-async fn check_machine(config: &Config, runs_containers: bool, fix: bool, out: Out) {
+/// Runs `doctor`, prints what fails, and returns whether nothing does.
+/// A site without an engine can still validate, so nothing here stops the start.
+async fn check_machine(config: &Config, runs_containers: bool, fix: bool, out: Out) -> bool {
     if runs_containers && fix {
         match checks::engine::register_runtime(config).await {
             Ok(done) => out.remark(done),
             Err(error) => out.remark(&error.text(false)),
         }
     }
+    let found = findings(config, runs_containers).await;
+    if !found.is_empty() {
+        out.remark(checks_table(&found).trim_end());
+    }
+    let has_passed = found.iter().all(|check| check.verdict != Verdict::Fail);
+    if !has_passed {
+        out.remark("fix these failures, then check again with `godwit doctor`");
+    }
+    has_passed
+}
+
+/// The checks of `doctor` that warn or fail.
+async fn findings(config: &Config, runs_containers: bool) -> Vec<CheckResult> {
     let mut found = checks::site::checks(config).await;
     // A site that joins is never a founder. `admitted` checks its membership in the ledger instead.
     found.retain(|check| check.name != checks::site::GENESIS || check.verdict == Verdict::Fail);
@@ -162,12 +187,7 @@ async fn check_machine(config: &Config, runs_containers: bool, fix: bool, out: O
         found.extend(checks::engine::engine_checks(config).await);
     }
     found.retain(|check| check.verdict != Verdict::Pass);
-    if !found.is_empty() {
-        out.remark(checks_table(&found).trim_end());
-    }
-    if found.iter().any(|check| check.verdict == Verdict::Fail) {
-        out.remark("fix these failures, then check again with `godwit doctor`");
-    }
+    found
 }
 
 /// Waits until the site answers, and has the ledger up to its own admission.
