@@ -2,9 +2,10 @@
 
 use std::convert::Infallible;
 use std::io::{self, Read, Write};
+use std::time::Duration;
 
 use clap::Args;
-use futures::StreamExt;
+use futures::{FutureExt, StreamExt};
 use godwit_api::view::{Base64, Exec, ExecInput, ExecOutput, TerminalSize};
 use godwit_project::client::ApiClient;
 use godwit_project::client::stream::{CHUNK, LINES_MAX, line};
@@ -15,8 +16,11 @@ use godwit_project::terminal::output::Out;
 use godwit_protocol::bounded::List;
 use rustix::termios::{OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetattr};
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
+
+/// The interval at which a standard input that does not block is read again.
+const INPUT_POLL: Duration = Duration::from_millis(10);
 
 /// Arguments of `godwit exec`.
 #[derive(Args, Debug)]
@@ -69,12 +73,17 @@ pub async fn exec(api: &ApiClient, args: ExecArgs, out: Out) -> Result<(), CliEr
     if args.tty {
         tokio::spawn(send_sizes(lines.clone()));
     }
+    let (report_failure, input_failure) = oneshot::channel();
     if args.interactive {
         // A read of the standard input cannot be cancelled, and the runtime would wait for one of its own threads.
         let lines = lines.clone();
-        std::thread::spawn(move || send_stdin(&lines));
+        std::thread::spawn(move || send_stdin(&lines).map_err(|error| report_failure.send(error)));
     }
-    while let Some(item) = output.next().await {
+    let mut input_failure = input_failure.fuse();
+    while let Some(item) = tokio::select! {
+        item = output.next() => item,
+        Ok(source) = &mut input_failure => return Err(CliError::Io { what: "read the standard input".to_owned(), source }),
+    } {
         let item = item?;
         if out.json && item != ExecOutput::KeepAlive {
             out.json_line(&item)?;
@@ -95,16 +104,21 @@ fn print(mut to: impl Write, data: &Base64) -> Result<(), CliError> {
     to.write_all(&data.0).and_then(|()| to.flush()).map_err(|source| CliError::Io { what: "print".to_owned(), source })
 }
 
-fn send_stdin(lines: &mpsc::Sender<String>) {
+/// Sends the standard input until its end. After a read error it sends no end, which would mark the input as complete.
+fn send_stdin(lines: &mpsc::Sender<String>) -> io::Result<()> {
     let mut buffer = vec![0; CHUNK];
     loop {
-        let data = match io::stdin().read(&mut buffer) {
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-            Ok(0) | Err(_) => return drop(lines.blocking_send(line(&ExecInput::Eof))),
-            Ok(length) => Base64(buffer[..length].to_vec()),
+        let input = match io::stdin().read(&mut buffer) {
+            Err(error) if matches!(error.kind(), io::ErrorKind::Interrupted | io::ErrorKind::WouldBlock) => {
+                std::thread::sleep(INPUT_POLL);
+                continue;
+            }
+            Err(error) => return Err(error),
+            Ok(0) => ExecInput::Eof,
+            Ok(length) => ExecInput::Stdin { data: Base64(buffer[..length].to_vec()) },
         };
-        if lines.blocking_send(line(&ExecInput::Stdin { data })).is_err() {
-            return;
+        if lines.blocking_send(line(&input)).is_err() || matches!(input, ExecInput::Eof) {
+            return Ok(());
         }
     }
 }
