@@ -155,18 +155,29 @@ fn one_operator_changes_the_mesh_with_one_command_and_sites_join_after_the_found
     joining.join().ok().context("a panic")??;
     mesh.add(late)?;
     ensure!(mesh.node(5).ask::<Value>(&["status"])?["role"] == "observer");
+    Ok(())
+}
 
-    // Neither of these has a vote or a container, and only the observer may come and go.
-    let watcher = mesh.nodes.iter().find(is_validator).context("no site votes")?;
-    let idle = mesh.nodes[..4].iter().find(|node| !is_validator(node)).context("all sites vote")?;
-    mesh.node(5).kill()?;
-    idle.kill()?;
+/// Neither site has a vote or a container, and only the observer may come and go.
+#[test]
+fn health_fails_for_a_dead_member_and_only_notes_a_dead_observer() -> Result<()> {
+    let (dir, settings) = (artifacts::scratch("dead-sites")?, Settings::usual());
+    let mut mesh = joined(&dir, 1)?;
+    mesh.join(node(&dir, "idle")?, &["--no-vote"], &settings)?;
+    let late = node(&dir, "late")?;
+    run(&mut command(&late, &["join", &invite(mesh.node(1), &["--role", "observer"])?], &settings)?)?;
+    mesh.add(late)?;
+    let watcher = mesh.node(1);
+    mesh.node(3).kill()?;
+    mesh.node(2).kill()?;
     until("health names the dead sites", LONG, || {
-        ensure!(has_problem(watcher, &format!("{} does not answer", idle.name))?, "it is no problem");
+        ensure!(has_problem(watcher, "idle does not answer")?, "a dead member is no problem");
         watcher.complains("late does not answer")
     })?;
     ensure!(!has_problem(watcher, "late does not answer")?);
-    watcher.get("/v1/live").map(drop)
+    watcher.get("/v1/live")?;
+    watcher.say(&["drain", "--no-wait"])?;
+    until("health names the drain", LONG, || watcher.complains("this site is draining")).map(drop)
 }
 
 #[test]

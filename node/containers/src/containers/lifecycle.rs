@@ -12,6 +12,7 @@ use godwit_protocol::{ContainerId, ImageId, MilliCpu};
 
 use super::job::JobLogs;
 use super::needs::NeedsBook;
+use super::postcopy::is_frozen_by_cgroup;
 use super::spec_dir::Stdio;
 use super::{Containers, config_files, hooks, spec_dir};
 use crate::blocking::on_thread;
@@ -292,6 +293,8 @@ impl<E: Engine> Containers<E> {
                         engine_id: id,
                         spec,
                         state: self.shown_state(container, slept, its.state),
+                        // Godwit's own pause may end between the first two tests.
+                        is_paused: is_frozen_by_cgroup(&its) && !self.fences.is_paused(container) && is_frozen_by_cgroup(&its),
                     }),
                     Err(error) => {
                         tracing::warn!(engine_id = id, %error, "ignoring a container with an invalid specification")

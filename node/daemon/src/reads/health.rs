@@ -9,7 +9,7 @@ use godwit_api::view::{DrainReport, HealthView, Problem, ProblemSeverity, Proble
 use godwit_config::storage::layout::ENGINE;
 use godwit_containers::containers::recently_evicted;
 use godwit_containers::engine::docker::Exposure;
-use godwit_containers::{Check, State};
+use godwit_containers::{Check, ListedContainer, State};
 use godwit_ledger::state::Auction;
 use godwit_net::{ALONE_PROBLEM, ALONE_REMEDY};
 use godwit_options::clock::now;
@@ -69,9 +69,11 @@ impl Reads {
             in_time(async move { listed.list().await }),
             in_time(spawn_blocking(move || retention.notes()))
         );
-        let (mut states, mut guest_pods) = (BTreeMap::new(), Vec::new());
+        let (mut states, mut guest_pods, mut paused) = (BTreeMap::new(), Vec::new(), Vec::new());
         if let Some(Ok(found)) = found {
             guest_pods = before.judge_guest_pods(&self.parts.context, &found);
+            let is_paused = |one: &&ListedContainer| one.is_paused && at_rest.contains(&one.spec.deploy.container);
+            paused.extend(found.iter().filter(is_paused).map(|one| (one.spec.deploy.container, one.engine_id.clone())));
             states.extend(at_rest.into_iter().filter(|id| !is_exchanged(id)).map(|id| (id, State::Absent)));
             states.extend(found.into_iter().map(|found| (found.spec.deploy.container, found.state)));
         }
@@ -79,6 +81,15 @@ impl Reads {
         let snapshot = self.snapshots.latest().await?;
         let mut health = snapshot.diagnose(&self.parts, checks, &states, filling);
         health.notes.extend(guest_pods);
+        for (id, engine_id) in paused.into_iter().filter(|(id, _)| snapshot.is_at_rest(id)) {
+            let problem = format!("{} was paused in its engine, and not by Godwit", snapshot.history.container(&id));
+            let remedy = Some(format!("unpause it there, under Docker with `docker unpause {engine_id:.12}`"));
+            if snapshot.is_operators(&id) { &mut health.problems } else { &mut health.notes }.push(Problem { problem, remedy });
+        }
+        health.notes.extend(snapshot.draining.then(|| Problem {
+            problem: "this site is draining, and accepts no containers".to_owned(),
+            remedy: Some("see `godwit drain --status`; `godwit drain --off` ends the drain".to_owned()),
+        }));
         if snapshot.draining
             && let Some(Ok(connections)) = in_time(crate::drain::dependent_connections(&self.parts.context)).await
         {
