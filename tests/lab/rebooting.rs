@@ -114,7 +114,7 @@ fn all_sites_reboot_in_turn_and_lose_no_memory_message_or_connection() -> Result
     })?;
     let last = under_load(&[s1], || {
         reboots(s3)?;
-        says(&mesh, "godwit reboot --status --wait", "s3 has rebooted, and is healthy")
+        says(&mesh, "godwit reboot --status --wait", "s3 has rebooted without a new problem")
     })?;
     println!("{}{first:?} {last:?}, {} messages", s1.show(&["reboot", "--status"])?, messages.acknowledged());
     first.are_whole().and(last.are_whole())?;
@@ -146,7 +146,7 @@ fn reboots_stop_at_a_site_that_cannot_reboot_or_does_not_come_back() -> Result<(
     says("! godwit reboot --if-needed", "has not come back healthy")?;
     says("godwit health || true", "no other site reboots until it is healthy")?;
     s2.power_on()?;
-    mesh.script_shows("", "godwit reboot --status", "s2 has rebooted, and is healthy s1 was not rebooted")?;
+    mesh.script_shows("", "godwit reboot --status", "s2 has rebooted without a new problem s1 was not rebooted")?;
 
     load_image(s1.site())?;
     says(
@@ -155,7 +155,7 @@ fn reboots_stop_at_a_site_that_cannot_reboot_or_does_not_come_back() -> Result<(
     )?;
     shuts_down(&mesh, s1)?;
     s1.power_on()?;
-    mesh.script_shows("", "godwit reboot --status", "s1 has rebooted, and is healthy (cam ")?;
+    mesh.script_shows("", "godwit reboot --status", "s1 has rebooted without a new problem (cam ")?;
     mesh.one_copy("cam").map(drop)
 }
 

@@ -13,7 +13,7 @@ use utoipa::ToSchema;
 /// - `start-failed`: its engine could not start it again.
 /// - `disk-full`: its site stopped it for disk space.
 /// - `unhealthy`: it runs, and fails its health check.
-/// - `interrupted`: a reboot ended it, or it was not resumed with its group.
+/// - `interrupted`: a reboot of its site or a restart of its engine ended it, or it was not resumed with its group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum EndCause {
@@ -31,7 +31,7 @@ pub enum EndCause {
     DiskFull,
     /// It runs, and fails its health check.
     Unhealthy,
-    /// A reboot ended it, or it was not resumed with its group.
+    /// A reboot of its site or a restart of its engine ended it, or it was not resumed with its group.
     Interrupted,
 }
 

@@ -56,7 +56,7 @@ pub enum RebootState {
     Draining,
     /// The site has the turn, and is not yet back and healthy.
     Rebooting,
-    /// The site has come back healthy.
+    /// The site has come back without a problem that it did not have before its turn.
     Rebooted,
     /// The site needed no reboot.
     Skipped,
@@ -73,7 +73,7 @@ impl fmt::Display for RebootView {
             RebootState::Draining => "drains",
             RebootState::Rebooting if self.reason.is_some() => "is back, but not healthy yet",
             RebootState::Rebooting => "reboots",
-            RebootState::Rebooted => "has rebooted, and is healthy",
+            RebootState::Rebooted => "has rebooted without a new problem",
             RebootState::Skipped => "needs no reboot",
             RebootState::Failed => "has stopped the reboots",
             RebootState::Cancelled => "was not rebooted",

@@ -65,13 +65,13 @@ pub(crate) async fn end_containers(context: &SiteContext, platform: &Platform, b
 async fn complete_report(context: &SiteContext) {
     let connections = in_time(dependent_connections(context)).await.and_then(Result::ok).unwrap_or_default();
     let mut report = DrainReport { finished: true, connections, ..context.drain.report.lock().clone() };
-    for one in report
-        .outcomes
-        .iter_mut()
-        .filter(|one| one.site.is_none() && matches!(one.outcome, DrainOutcome::Stays | DrainOutcome::Pending))
-    {
-        let is_asleep = context.sleepers().is_asleep(&one.container);
-        one.outcome = if is_asleep { DrainOutcome::Asleep } else { DrainOutcome::Stopped };
+    for one in report.outcomes.iter_mut().filter(|one| one.site.is_none()) {
+        one.outcome = match (one.outcome, context.sleepers().is_asleep(&one.container)) {
+            // A protected container sleeps if its standby has missed the last checkpoint.
+            (DrainOutcome::Stays | DrainOutcome::Pending | DrainOutcome::Protected, true) => DrainOutcome::Asleep,
+            (DrainOutcome::Stays | DrainOutcome::Pending, false) => DrainOutcome::Stopped,
+            _ => continue,
+        };
         info!("drain: {one}");
     }
     if let Some(lost) = report.connections_problem() {
