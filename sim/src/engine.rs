@@ -236,7 +236,9 @@ impl Engine {
         match (task.action, copy) {
             // It has run here, and there is nothing to give back.
             (Action::Resume, Some(Copy::Exited)) => Outcome::Resumed,
-            (Action::Fill { .. }, Some(Copy::Exited)) => Outcome::Filled { bytes: Bytes(0), late_root: Hash::ZERO },
+            (Action::Fill { .. }, Some(Copy::Exited)) => {
+                Outcome::Filled { bytes: Bytes(0), late_root: Hash::ZERO, has_lost_memory: false }
+            }
             (Action::Thaw, Some(Copy::Exited)) => Outcome::Settled,
 
             (Action::Serve { .. }, _) if world.fails => failed("serve"),
@@ -306,12 +308,12 @@ impl Engine {
             (Action::Fill { .. }, Some(copy @ Copy::Running { lacks: Some(root), .. })) => match world.source {
                 Some(Copy::Frozen { root: theirs, .. }) if theirs == root => {
                     self.copies.insert(id, copy.started(world));
-                    Outcome::Filled { bytes: LATE, late_root: Hash::of(&root.0) }
+                    Outcome::Filled { bytes: LATE, late_root: Hash::of(&root.0), has_lost_memory: false }
                 }
                 // What has not arrived is lost: it begins anew.
                 _ if world.lost => {
                     self.copies.insert(id, Copy::Running { count: 0, since: now, lacks: None });
-                    Outcome::Filled { bytes: Bytes(0), late_root: Hash::ZERO }
+                    Outcome::Filled { bytes: Bytes(0), late_root: Hash::ZERO, has_lost_memory: false }
                 }
                 _ => failed("the source does not have these pages"),
             },
@@ -319,12 +321,12 @@ impl Engine {
             (Action::Fill { .. }, Some(Copy::Fetched { offer, count, root, held: true, .. })) => match world.source {
                 Some(Copy::Frozen { root: theirs, .. }) if theirs == root => {
                     self.copies.insert(id, Copy::Fetched { offer, count, root, held: true, whole: true });
-                    Outcome::Filled { bytes: LATE, late_root: Hash::ZERO }
+                    Outcome::Filled { bytes: LATE, late_root: Hash::ZERO, has_lost_memory: false }
                 }
                 _ => failed("the source does not have these pages"),
             },
             (Action::Fill { .. }, Some(Copy::Running { .. })) => {
-                Outcome::Filled { bytes: Bytes(0), late_root: Hash::ZERO }
+                Outcome::Filled { bytes: Bytes(0), late_root: Hash::ZERO, has_lost_memory: false }
             }
             (Action::Fill { .. }, _) => failed("nothing to fill"),
 

@@ -31,7 +31,9 @@ pub fn a_kill_for_memory_a_crash_a_loop_and_a_failed_check_differ_from_a_stop(me
     }
     other_ends_are_told_apart(mesh, docker, runc)?;
     // A directory cannot be read.
-    docker.site().shell("! godwit exec -i cache sh -c 'read x; true' </ 2>/tmp/exec && grep 'standard input' /tmp/exec")?;
+    docker
+        .site()
+        .shell("! godwit exec -i cache sh -c 'read x; true' </ 2>/tmp/exec && grep 'standard input' /tmp/exec")?;
     docker.site().shell("docker ps --quiet --filter name=cache >/tmp/paused && docker pause $(cat /tmp/paused)")?;
     fails_health(mesh, docker, "cache was paused")?;
     docker.site().shell("docker unpause $(cat /tmp/paused)")?;

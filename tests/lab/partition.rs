@@ -65,8 +65,11 @@ fn migrate_fails_if_the_container_has_lost_its_memory_with_its_source() -> Resul
         mesh.until("it runs at its target", LONG, |_| target.site().shell("docker ps --quiet | grep ."))?;
         source.power_off()?;
         mesh.until("it can be stopped", LONG, |_| target.say(&["stop", "halved"]))?;
+        mesh.until("it starts again", LONG, |_| target.say(&["start", "halved", "--no-wait"]))?;
         let outcome = migrate.join().expect("no panic").map_err(|why| format!("{why:#}"));
         ensure!(outcome.as_ref().is_err_and(|why| why.contains("has lost its memory")), "{outcome:?}");
+        let offers: serde_json::Value = asking.ask(&["offers"])?;
+        ensure!(offers[0]["lost_memory"] == true, "the loss does not outlast a start: {offers}");
         Ok(())
     })
 }

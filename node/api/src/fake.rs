@@ -262,6 +262,7 @@ pub fn offers() -> Vec<OfferView> {
     vec![OfferView {
         restarts: false,
         carries_memory: false,
+        lost_memory: false,
         one_way: Vec::new(),
         offer: OfferId([0x9c; 32]),
         container: ContainerId([0x31; 16]),

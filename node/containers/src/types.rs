@@ -51,6 +51,9 @@ pub struct ListedContainer {
     pub spec: Spec,
     /// What has become of it.
     pub state: State,
+    /// Whether another program than Godwit has paused it, as `docker pause` does. A stalled post-copy counts too.
+    #[serde(default)]
+    pub is_paused: bool,
 }
 
 /// What has become of a container on this engine.
@@ -152,6 +155,9 @@ pub struct Filled {
     pub bytes: Bytes,
     /// Root of the pages that came since it runs here; [`Hash::ZERO`] if none did.
     pub late_root: Hash,
+    /// Whether it has ended meanwhile, other than by completing its work.
+    #[serde(default)]
+    pub has_lost_memory: bool,
 }
 
 /// A container that goes on, and where the time went; zeros if it already ran.

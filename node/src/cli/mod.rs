@@ -29,6 +29,7 @@ mod heap;
 mod help;
 pub(crate) mod ledger_source;
 mod logging;
+mod losses;
 mod manage;
 mod members;
 mod offers;

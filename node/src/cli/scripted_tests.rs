@@ -135,6 +135,42 @@ async fn a_move_that_its_container_has_not_survived_is_a_failure() {
 }
 
 #[tokio::test]
+async fn a_move_whose_target_is_silent_afterwards_is_a_failure() {
+    let script = |request: &str, before| {
+        let mut answer = shop(request)?;
+        if request.starts_with("GET /v1/offers/") {
+            answer["carries_memory"] = true.into();
+        } else if request == "GET /v1/containers" && before > 0 {
+            answer[0]["state"] = "unknown".into();
+        }
+        Ok(answer)
+    };
+    assert!(typed("migrate shop", script).await.error.unwrap().contains("of the project failed"));
+}
+
+#[tokio::test]
+async fn a_drain_and_a_reboot_fail_for_their_own_losses_of_memory() {
+    let script = |first_listing: usize| {
+        move |request: &str, before: usize| {
+            let (state, source) = (OfferState::Done, fake::status().site);
+            let lossy = OfferView { state, source, lost_memory: true, ..fake::offers().remove(0) };
+            Ok(match request {
+                "GET /v1/offers" if before >= first_listing => json!([lossy]),
+                "GET /v1/status" => json!(fake::status()),
+                "POST /v1/reboots" => json!({ "sites": [], "notes": [] }),
+                "POST /v1/drain" => json!({ "on": true, "containers": [] }),
+                _ => json!([]),
+            })
+        }
+    };
+    for command in ["drain", "reboot"] {
+        assert_eq!(typed(command, script(0)).await.error, None, "the loss is older than the command");
+        let error = typed(command, script(1)).await.error.unwrap();
+        assert!(error.contains("cam has lost its memory"), "{command}: {error}");
+    }
+}
+
+#[tokio::test]
 async fn a_reboot_fails_if_it_has_restarted_a_container_or_left_a_site_out() {
     let script = |outcome: &'static str| {
         move |request: &str, _: usize| {

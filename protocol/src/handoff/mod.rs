@@ -250,6 +250,8 @@ pub enum Outcome {
         bytes: Bytes,
         /// The root hash of the post-copy pages; [`Hash::ZERO`] if there were none.
         late_root: Hash,
+        /// Whether the container has ended meanwhile, other than by completing its work.
+        has_lost_memory: bool,
     },
     /// [`Action::Discard`], [`Action::Thaw`] or [`Action::Release`] is complete.
     Settled,

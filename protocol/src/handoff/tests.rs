@@ -126,7 +126,7 @@ fn resumed(outcome: Outcome) -> Input {
 }
 
 fn filled() -> Input {
-    fill(Outcome::Filled { bytes: Bytes(4), late_root: LATE })
+    fill(Outcome::Filled { bytes: Bytes(4), late_root: LATE, has_lost_memory: false })
 }
 
 fn fill(outcome: Outcome) -> Input {
@@ -728,7 +728,7 @@ fn a_receipt_waits_for_the_last_page_where_nothing_may_depend_on_the_source_afte
             .later(9)
             .sees(Fact::Received(FIRST), RESUME)
             .on(resumed(Outcome::Resumed), &["do fill"])
-            .done(fill(Outcome::Filled { bytes: Bytes(0), late_root: Hash::ZERO }));
+            .done(fill(Outcome::Filled { bytes: Bytes(0), late_root: Hash::ZERO, has_lost_memory: false }));
         assert_eq!(
             (done.spans.restore_ms, done.spans.pull_ms, done.spans.commit_ms),
             (Millis(50), Millis(57), Millis(9))

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::attributes::Tag;
 use crate::id::{Hash, OfferId};
 use crate::units::{Bytes, Millis};
 
@@ -17,6 +18,17 @@ pub struct Done {
     /// Root of the pages that came after the switch, in the order in which they came since the target's last start;
     /// [`Hash::ZERO`] if none did.
     pub late_root: Hash,
+}
+
+/// The attribute of a `Done` whose container has ended at the target before the transfer did, and so has lost its memory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MemoryLost;
+
+// Asserted by the offer's winner, in its `Done`.
+// Checked by nobody: no rule depends on it, but the commands that wait for the move fail by it.
+impl Tag for MemoryLost {
+    const TAG: u16 = 192;
+    const CRITICAL: bool = false;
 }
 
 /// The durations of a handoff's phases: before the downtime, its consecutive parts, and those that overlap or follow

@@ -153,7 +153,7 @@ impl World<'_> {
             ),
             Action::Restore => (RESTORE, Outcome::Restored),
             Action::Resume => (Millis(1), Outcome::Resumed),
-            Action::Fill { .. } => (Millis(50), Outcome::Filled { bytes, late_root: root }),
+            Action::Fill { .. } => (Millis(50), Outcome::Filled { bytes, late_root: root, has_lost_memory: false }),
             Action::Discard | Action::Thaw | Action::Release => (Millis(1), Outcome::Settled),
         };
         if task.action == Action::Discard {

@@ -213,7 +213,11 @@ fn a_project_and_a_fleet_are_backed_up_and_restored_by_their_names() -> Result<(
     ensure!(node.fleet("till")?.ready_at().len() == 1);
 
     let options = "--every-site -v junk:/data --stop-timeout 0 registry.invalid/shop:1";
-    says(node, &format!("godwit deploy --name fussy {options} -- sh -c 'test ! -e /data/bad && exec sleep 100000'"), "")?;
+    says(
+        node,
+        &format!("godwit deploy --name fussy {options} -- sh -c 'test ! -e /data/bad && exec sleep 100000'"),
+        "",
+    )?;
     inside(node, "fussy-s1", ": >/data/bad")?;
     says(node, "godwit backup create fussy; godwit rm --force fussy; godwit volume rm junk-s1", "of fussy-s1")?;
     refused(godwit(node, "backup restore fussy"), "has 0 of 1 ready")?;

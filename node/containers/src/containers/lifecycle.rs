@@ -197,6 +197,11 @@ impl<E: Engine> Containers<E> {
         match found.state {
             _ if self.is_frozen(container) => Err(ErrorKind::Frozen),
             State::Running => {
+                let arrival = self.target_work_dir(container);
+                if arrival.ran().exists() {
+                    // The write fails if post-copy has just ended.
+                    let _ = std::fs::write(arrival.disturbed(), "");
+                }
                 // So that it gets its stop signal. Without a lease it stays cut off.
                 self.unpause(container).await?;
                 self.run_pre_stop(&[container]).await;
@@ -294,7 +299,9 @@ impl<E: Engine> Containers<E> {
                         spec,
                         state: self.shown_state(container, slept, its.state),
                         // Godwit's own pause may end between the first two tests.
-                        is_paused: is_frozen_by_cgroup(&its) && !self.fences.is_paused(container) && is_frozen_by_cgroup(&its),
+                        is_paused: is_frozen_by_cgroup(&its)
+                            && !self.fences.is_paused(container)
+                            && is_frozen_by_cgroup(&its),
                     }),
                     Err(error) => {
                         tracing::warn!(engine_id = id, %error, "ignoring a container with an invalid specification")

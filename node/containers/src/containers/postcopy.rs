@@ -22,6 +22,9 @@ const AGAIN: Duration = Duration::from_secs(1);
 /// How long a checkpoint waits for a container's last pages, of which a site places 1 GB a second.
 const PLACING: Duration = Duration::from_secs(15);
 
+/// How long an engine may take to notice that a container's first process has exited.
+const NOTICING: Duration = Duration::from_secs(5);
+
 impl<E: Engine> Containers<E> {
     /// Waits until the container has all its pages, and its files are on disk.
     pub(super) async fn complete_postcopy(
@@ -40,7 +43,7 @@ impl<E: Engine> Containers<E> {
             let filled = self.fetch_pages(container, dir, pages, None, |_| ()).await?;
             self.pending_starts.remove(container);
             self.target_work_dir(container).clear();
-            return Ok(filled);
+            return Ok(Filled { has_lost_memory: true, ..filled });
         };
         if self.moves_as_files(&found.spec()?.deploy) {
             return self.files_received(container, found.state);
@@ -50,7 +53,13 @@ impl<E: Engine> Containers<E> {
         }
         let (work_dir, cgroups) = (self.target_work_dir(container), cgroups_of(&found));
         let (engine, handle, known) = (self.engine.clone(), tokio::runtime::Handle::current(), found.clone());
-        let silent = move |news| handle.block_on(pause_or_unpause(&engine, &known, news));
+        let disturbed = work_dir.disturbed();
+        let silent = move |news: SourceEvent| {
+            if news == SourceEvent::SourceSilent {
+                let _ = fs::write(&disturbed, "");
+            }
+            handle.block_on(pause_or_unpause(&engine, &known, news));
+        };
         let filled = self.fetch_pages(container, dir, pages, found.pid, silent).await;
         if found.pid.is_some_and(|first| ran_out_of_memory(first, &cgroups)) {
             // Its source has what it lacked, and keeps it, however often this is asked.
@@ -71,6 +80,7 @@ impl<E: Engine> Containers<E> {
                 }
             },
         };
+        let is_alive = found.pid.map_or(found.state == State::Running, |first| !has_exited(first));
         // Its source deletes its copy next, and the log with it.
         let dirs = found.folders();
         on_thread(move || disk::sync(&dirs)).await?;
@@ -79,8 +89,22 @@ impl<E: Engine> Containers<E> {
             self.await_engine(container, &pending).await;
         }
         self.engine.settle(&found.id).await?;
+        let code = if is_alive { None } else { self.await_exit_code(&found).await? };
+        let has_lost_memory = code.is_some_and(|code| code != 0 || work_dir.disturbed().exists());
         work_dir.clear();
-        Ok(filled)
+        Ok(Filled { has_lost_memory, ..filled })
+    }
+
+    /// The exit code of a container whose first process is gone; none if its engine still lists it as running after a while.
+    async fn await_exit_code(&self, found: &Container) -> Result<Option<i64>, ErrorKind> {
+        let until = tokio::time::Instant::now() + NOTICING;
+        loop {
+            match self.engine.inspect(&found.id).await?.state {
+                State::Ended { code } => return Ok(Some(code)),
+                State::Running if tokio::time::Instant::now() < until => tokio::time::sleep(AGAIN / 20).await,
+                _ => return Ok(None),
+            }
+        }
     }
 
     /// Gives a container, whose first process is `first`, the pages that it lacks; `news` is told of its source.
@@ -100,7 +124,7 @@ impl<E: Engine> Containers<E> {
             };
             let filled = pending.restore.fill(&dir.join(IMAGES), &pages, first, news)?;
             let bytes = filled.wire_bytes + pending.precopy_bytes.load(Ordering::Relaxed);
-            Ok(Filled { bytes: Bytes(bytes), late_root: Hash(filled.late_root) })
+            Ok(Filled { bytes: Bytes(bytes), late_root: Hash(filled.late_root), has_lost_memory: false })
         })
         .await
     }
@@ -151,6 +175,15 @@ fn thaw(cgroups: &[PathBuf]) {
     }
 }
 
+/// Whether the cgroup freezer has stopped a container's first process, in either version of cgroups.
+pub(super) fn is_frozen_by_cgroup(found: &Container) -> bool {
+    let has_line =
+        |file: PathBuf, line: &str| fs::read_to_string(file).is_ok_and(|text| text.lines().any(|its| its == line));
+    cgroups_of(found).iter().any(|cgroup| {
+        has_line(cgroup.join("cgroup.events"), "frozen 1") || has_line(cgroup.join("freezer.state"), "FROZEN")
+    })
+}
+
 /// Of a container that runs.
 fn cgroups_of(found: &Container) -> Vec<PathBuf> {
     let seen = found.pid.and_then(|first| ContainerView::by(first.cast_signed()).ok());
@@ -163,9 +196,12 @@ fn ran_out_of_memory(first: u32, cgroups: &[PathBuf]) -> bool {
     // By the version of cgroups.
     let files = cgroups.iter().flat_map(|cgroup| ["memory.events", "memory.oom_control"].map(|file| cgroup.join(file)));
     let has_killed = |events: String| events.lines().any(|line| line.starts_with("oom_kill ") && line != "oom_kill 0");
-    // Whoever is ending has no program any more.
-    let has_ended = fs::read_link(format!("/proc/{first}/exe")).is_err();
-    has_ended && files.filter_map(|file| fs::read_to_string(file).ok()).any(has_killed)
+    has_exited(first) && files.filter_map(|file| fs::read_to_string(file).ok()).any(has_killed)
+}
+
+/// Whether a process has exited, or is exiting: it then has no executable.
+fn has_exited(pid: u32) -> bool {
+    fs::read_link(format!("/proc/{pid}/exe")).is_err()
 }
 
 #[cfg(test)]

@@ -108,6 +108,11 @@ impl WorkDir {
         self.root.join("ran")
     }
 
+    /// Exists once a stop was ordered during post-copy, or post-copy has stalled. An exit with code 0 then completes no work.
+    pub(crate) fn disturbed(&self) -> PathBuf {
+        self.root.join("disturbed")
+    }
+
     /// There once a member of a group that has exited has all its files here. Its start only keeps its layer mounted.
     #[doc(hidden)]
     pub fn exited(&self) -> PathBuf {

@@ -249,6 +249,7 @@ impl<'a> GroupTask<'a> {
         Ok(Outcome::Filled {
             bytes: filled.iter().fold(Bytes(0), |sum, one| sum.plus(one.bytes)),
             late_root: if has_late_pages { Hash::of_parts("godwit/members", &roots) } else { Hash::ZERO },
+            has_lost_memory: filled.iter().any(|one| one.has_lost_memory),
         })
     }
 }

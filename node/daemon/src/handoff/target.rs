@@ -276,7 +276,11 @@ impl Context {
         let fill = self.await_pages(container, self.memory(offer), self.socket(offer), places_late);
         let filled = self.unless_ended(offer, fill).await??;
         self.bridges.lock().remove(&offer);
-        Ok(Outcome::Filled { bytes: filled.bytes, late_root: filled.late_root })
+        Ok(Outcome::Filled {
+            bytes: filled.bytes,
+            late_root: filled.late_root,
+            has_lost_memory: filled.has_lost_memory,
+        })
     }
 
     /// Waits until a container has its pages. If they are placed late, it has them as soon as they are at this site.

@@ -32,7 +32,7 @@ use godwit_protocol::policy::Policy;
 use godwit_protocol::policy::facts::Omissions;
 use godwit_protocol::policy::score::Scorecard;
 use godwit_protocol::record::bid::{Bid, Reason};
-use godwit_protocol::record::done::{Done, Spans};
+use godwit_protocol::record::done::{Done, MemoryLost, Spans};
 use godwit_protocol::record::membership::Change;
 use godwit_protocol::record::offer::Offer;
 use godwit_protocol::returns::Returning;
@@ -98,6 +98,8 @@ struct Entry {
     silence: Silence,
     /// The target's report, completed by `silence`.
     done: Option<Done>,
+    /// Whether the target reports that the container has ended before all its memory had arrived.
+    lost_memory: bool,
     steps: Vec<Moment>,
 }
 
@@ -187,7 +189,7 @@ impl History {
         });
     }
 
-    /// Keeps the reasons of a block's aborts, its bids' attributes and its offers' actors, which its events lack. Call it before the block's events.
+    /// Keeps the reasons of a block's aborts, its losses of memory, its bids' attributes and its offers' actors, which its events lack. Call it before the block's events.
     pub fn note_records(&mut self, block: &godwit_ledger::block::Block) {
         self.bidding.clear();
         self.offering = actors::of_offers(block);
@@ -200,6 +202,11 @@ impl History {
             }
             if let godwit_protocol::Message::Abort(abort) = record.body.message.untagged() {
                 self.at(abort.offer, |entry| entry.last_abort = Some(abort.reason.clone()));
+            }
+            if let godwit_protocol::Message::Done(done) = record.body.message.untagged()
+                && record.body.message.attributes().has::<MemoryLost>()
+            {
+                self.at(done.offer, |entry| entry.lost_memory = entry.body.needs.criu > 0 && !entry.tags.restarts);
             }
         }
     }
@@ -283,6 +290,9 @@ impl History {
                 let mut detail = format!("{} transferred, restore {restore}, post-copy {fill}", done.bytes);
                 if outage::has_restarted(&done.spans) {
                     detail += "; the target has restarted, so the downtime is an upper bound, from its last record before that";
+                }
+                if entry.lost_memory {
+                    detail += "; the container has ended before the transfer did, and has lost its memory";
                 }
                 entry.push("done", time, entry.winner(entry.attempt), detail);
             }),
@@ -376,9 +386,9 @@ impl History {
         self.last_move(container).map(|entry| entry.source)
     }
 
-    /// Whether a container's last move has restarted it.
+    /// Whether a container's last move has restarted it, or has lost its memory.
     pub(crate) fn has_restarted(&self, container: &ContainerId) -> bool {
-        self.last_move(container).is_some_and(|entry| entry.tags.restarts)
+        self.last_move(container).is_some_and(|entry| entry.tags.restarts || entry.lost_memory)
     }
 
     /// The time of a handoff's latest step.
@@ -463,6 +473,7 @@ impl History {
             restarts: entry.tags.restarts,
             one_way: entry.tags.one_way.iter().map(|site| self.site(site)).collect(),
             carries_memory: entry.body.needs.criu > 0,
+            lost_memory: entry.lost_memory,
             state: entry.state,
             attempt: entry.attempt,
             winner,
@@ -501,6 +512,7 @@ impl History {
             links: BTreeMap::new(),
             silence: Silence::since(time),
             done: None,
+            lost_memory: false,
             steps: Vec::new(),
         };
         let one_way: String =

@@ -84,7 +84,8 @@ impl Reads {
         for (id, engine_id) in paused.into_iter().filter(|(id, _)| snapshot.is_at_rest(id)) {
             let problem = format!("{} was paused in its engine, and not by Godwit", snapshot.history.container(&id));
             let remedy = Some(format!("unpause it there, under Docker with `docker unpause {engine_id:.12}`"));
-            if snapshot.is_operators(&id) { &mut health.problems } else { &mut health.notes }.push(Problem { problem, remedy });
+            if snapshot.is_operators(&id) { &mut health.problems } else { &mut health.notes }
+                .push(Problem { problem, remedy });
         }
         health.notes.extend(snapshot.draining.then(|| Problem {
             problem: "this site is draining, and accepts no containers".to_owned(),

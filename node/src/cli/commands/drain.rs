@@ -17,6 +17,7 @@ use tokio::time::{Instant, sleep};
 use crate::cli::drain_report::{self, connections_text, held_lines, outcomes_text};
 use crate::cli::drained_volumes;
 use crate::cli::draining::{DrainProgress, POLL, Remaining, copies_at, one_way_notes, request, site_id};
+use crate::cli::losses::EarlierLosses;
 use crate::cli::offers::stayed;
 
 /// Arguments of `godwit drain`.
@@ -30,7 +31,7 @@ Examples:
   godwit drain --off
 
 The command waits until the site is empty. Exit code 1 if a container or a volume is left, other than a container that was
-stopped before and cannot move. The drain lasts until `--off`, also after a failure or Ctrl-C.
+stopped before and cannot move, or if a move has lost memory. The drain lasts until `--off`, also after a failure or Ctrl-C.
 
 With `--deadline` each container moves with its memory if it can in time, or else with a restart if it allows that. The others
 are stopped before the deadline, and start again after `--off` or a boot. The exit code is then 1.")]
@@ -82,10 +83,16 @@ pub async fn drain(api: &ApiClient, args: &DrainArgs, out: Out) -> Result<(), Cl
     if args.off {
         return out.show(&request(api, site, false).await?, |_| "the site accepts containers again\n".to_owned());
     }
+    let earlier = EarlierLosses::read(api).await;
     match args.deadline {
-        Some(within) => drain_by(api, args, within, out).await,
-        None => drain_until_empty(api, args, out).await,
+        Some(within) => drain_by(api, args, within, out).await?,
+        None => drain_until_empty(api, args, out).await?,
     }
+    if args.no_wait {
+        return Ok(());
+    }
+    let api = &api.retrying();
+    earlier.check(api, site_id(api, site).await?).await
 }
 
 async fn drain_until_empty(api: &ApiClient, args: &DrainArgs, out: Out) -> Result<(), CliError> {

@@ -1,6 +1,5 @@
 //! `godwit offers`, `migrate` and `timeline`: start migrations and show their progress.
 
-mod outcome;
 mod progress;
 mod project;
 pub(in crate::cli) mod rebalance;
@@ -22,8 +21,8 @@ use godwit_protocol::{Event, Millis, OfferId};
 use indicatif::ProgressBar;
 use serde_json::json;
 
-use self::outcome::lost_memory;
 use self::request::{EndedOffer, offer_when_settled};
+use crate::cli::losses::lost_memory;
 use crate::cli::offers::{is_unfit, offers_table, remedies, state, stayed};
 use crate::cli::passages::{baseline_remedy, one_way_note};
 use crate::cli::subjects::{self, Parts, ScopeArgs, Subject};

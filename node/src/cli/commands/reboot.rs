@@ -21,6 +21,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::cli::drain_report;
 use crate::cli::draining::POLL;
+use crate::cli::losses::{EarlierLosses, lossy_moves};
 
 const PATH: &[&str] = &["v1", "reboots"];
 
@@ -37,7 +38,7 @@ Examples:
 
 Each site takes the mesh's turn, drains, reboots, and gives the turn back once it is healthy. Its containers then return.
 The round stops at the first site that does not come back healthy. It goes on after Ctrl-C, and while this machine reboots.
-The command waits for the end. Exit code 1 if a site was not rebooted, or a container was stopped for the reboot or has not
+The command waits for the end. Exit code 1 if a site was not rebooted, or a container has lost its memory or has not
 returned. The reboot of this machine also ends the command; `--status --wait` takes it up again.")]
 pub struct RebootArgs {
     /// Site name, id or unique id prefix [default: this site]
@@ -85,6 +86,7 @@ pub async fn reboot(api: &ApiClient, args: RebootArgs, out: Out) -> Result<(), C
     if !(wait || asks && !no_wait) {
         return out.show(&round, text);
     }
+    let earlier = EarlierLosses::read(api).await;
     follow(api, &mut round.sites, timeout.unwrap_or(MAX_TIMEOUT), out).await?;
     out.show(&round, text)?;
     if round.sites.iter().any(|one| matches!(one.state, RebootState::Failed | RebootState::Cancelled)) {
@@ -97,24 +99,28 @@ pub async fn reboot(api: &ApiClient, args: RebootArgs, out: Out) -> Result<(), C
         failures.extend(left_out(api, &round.sites).await?);
     }
     if failures.is_empty() {
-        Ok(())
+        earlier.check(api, None).await
     } else {
         Err(CliError::Verdict(failures.join("; ").replace(char::is_control, " ")))
     }
 }
 
-/// Names the containers that have lost their memory, because their site has stopped them for its reboot.
+/// Names the containers that have lost their memory, because their site has stopped them for its reboot, or in its drain.
 async fn restarted(api: &ApiClient, sites: &[RebootView]) -> Result<Option<String>, CliError> {
     let (mut names, mut running) = (Vec::new(), api.get::<Vec<ContainerView>>(&["v1", "containers"], &[]).await?);
     // The report also lists containers that were stopped before, and those that restart in any drain.
     running.retain(|one| {
         one.exit_code.is_none() && one.schedule.is_none() && !one.every_site && one.kind == Kind::Stateful
     });
+    let lossy = lossy_moves(api).await?;
     for site in sites.iter().filter(|one| one.losses.is_some()) {
         let mut outcomes = drain_report::read(api, Some(&site.site.to_string())).await?.outcomes;
-        outcomes.retain(|one| {
-            matches!(one.outcome, DrainOutcome::Stopped | DrainOutcome::Stays)
-                && running.iter().any(|its| its.container == one.container)
+        outcomes.retain(|one| match one.outcome {
+            DrainOutcome::Stopped | DrainOutcome::Stays => running.iter().any(|its| its.container == one.container),
+            DrainOutcome::Restarted => {
+                lossy.iter().any(|its| (its.container, its.source) == (one.container, site.site))
+            }
+            _ => false,
         });
         names.extend(outcomes.iter().map(|one| format!("{} at {}", one.name, site.name)));
     }

@@ -9,7 +9,7 @@ use crate::handoff::{Action, Effect, Notice, Task, What};
 use crate::record::Message;
 use crate::record::abort::{Abort, Then};
 use crate::record::bid::{Decline, Reason};
-use crate::record::done::Done;
+use crate::record::done::{Done, MemoryLost};
 use crate::record::receipt::{Ready, Receipt};
 
 impl Target {
@@ -32,7 +32,9 @@ impl Target {
 
     pub(super) fn done(&self) -> Effect {
         let done = Done { offer: self.offer, spans: self.spans, bytes: self.bytes, late_root: self.late_root };
-        Effect::Append(Message::Done(done))
+        let attributes =
+            self.has_lost_memory.then_some(MemoryLost).iter().fold(Attributes::default(), Attributes::with);
+        Effect::Append(Message::Done(done).with_attributes(attributes))
     }
 
     pub(super) fn refuse(&mut self, reason: Reason) -> Vec<Effect> {

@@ -53,6 +53,7 @@ pub struct Target {
     spans: Spans,
     bytes: Bytes,
     late_root: Hash,
+    has_lost_memory: bool,
     /// When to retry a failed discard, fill or resume.
     retry: Option<Time>,
     /// The reason of this site's `Decline`. The record is resubmitted until it is committed, because a dead source
@@ -138,6 +139,7 @@ impl Target {
             spans: Spans::default(),
             bytes: Bytes(0),
             late_root: Hash::ZERO,
+            has_lost_memory: false,
             retry: None,
             declined: None,
             lapsed: false,
@@ -320,10 +322,13 @@ impl Target {
                 self.retry = None;
                 vec![self.act(Action::Resume)]
             }
-            (Phase::Filling, Input::Outcome(Action::Fill { .. }, Outcome::Filled { bytes, late_root })) => {
+            (
+                Phase::Filling,
+                Input::Outcome(Action::Fill { .. }, Outcome::Filled { bytes, late_root, has_lost_memory }),
+            ) => {
                 self.spans.fill_ms = now.since(self.since);
                 self.bytes = self.bytes.plus(bytes);
-                self.late_root = late_root;
+                (self.late_root, self.has_lost_memory) = (late_root, has_lost_memory);
                 self.spans.total_ms = now.since(self.began);
                 self.enter(now, Phase::Running);
                 let done = (!self.runs_ahead()).then(|| self.done());

@@ -221,7 +221,7 @@ impl Mesh {
                 self.input(at, Input::Load(load));
                 Outcome::Resumed
             }
-            Action::Fill { .. } => Outcome::Filled { bytes, late_root: root },
+            Action::Fill { .. } => Outcome::Filled { bytes, late_root: root, has_lost_memory: false },
             Action::Discard | Action::Thaw | Action::Release => Outcome::Settled,
         };
         self.input(at, Input::Outcome { offer: task.offer, action: task.action, outcome });

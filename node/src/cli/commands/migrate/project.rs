@@ -13,9 +13,9 @@ use godwit_project::terminal::output::table::{short, table};
 use godwit_protocol::{ContainerId, OfferId, SiteId};
 use serde::Serialize;
 
-use super::outcome::lost_memory;
 use super::request::{EndedOffer, offer_when_settled, poll_end, site_named};
 use super::{MigrateArgs, follow};
+use crate::cli::losses::lost_memory;
 
 const IS_THERE: &str = "it is there already";
 

@@ -21,8 +21,8 @@ use godwit_protocol::{Bytes, ContainerId, OfferId, SiteId};
 use serde::Serialize;
 
 use self::plan::{Amount, Host, Unit, plan};
-use super::outcome::lost_memory;
 use super::request::{EndedOffer, poll_end};
+use crate::cli::losses::lost_memory;
 
 /// The most containers that are examined at the same time.
 const AT_ONCE: usize = 8;
