@@ -53,6 +53,8 @@ pub fn a_constrained_container_never_reaches_the_other_operator(mesh: &Mesh) -> 
     ensure!(home.container("secret")?.owner_name == "s2");
     let fixed = home.line("fixed")?["container"].take();
     ensure!(home.ask::<Vec<Value>>(&["offers"])?.iter().all(|offer| offer["container"] != fixed), "a futile offer");
+    home.say(&["stop", "fixed"])?;
+    refuses(home, &["drain"], "still at the site: fixed;")?;
 
     mesh.node(3).say(&["drain", "--off"])?;
     home.say(&["update", "secret", "--on-site-loss", "resume"])?;

@@ -30,8 +30,8 @@ Examples:
   godwit drain --status
   godwit drain --off
 
-The command waits until the site is empty. Exit code 1 if a container or a volume is left, other than a container that was
-stopped before and cannot move, or if a move has lost memory. The drain lasts until `--off`, also after a failure or Ctrl-C.
+The command waits until the site is empty. Exit code 1 if a container or a volume is left, even a stopped container, or if a move
+has lost memory. The drain lasts until `--off`, also after a failure or Ctrl-C.
 
 With `--deadline` each container moves with its memory if it can in time, or else with a restart if it allows that. The others
 are stopped before the deadline, and start again after `--off` or a boot. The exit code is then 1.")]
@@ -116,7 +116,17 @@ async fn drain_until_empty(api: &ApiClient, args: &DrainArgs, out: Out) -> Resul
     report.iter().filter(|_| !waits).flat_map(held_lines).for_each(|line| out.remark(&line));
     stayed(&remaining.offers).iter().chain(&one_way_notes(patient, &leaving).await).for_each(|note| out.remark(note));
     let has_data = keeps_data(patient, args, left(), out).await?;
-    judge(args, remaining.is_done() && !has_data, connections.unwrap_or_default())
+    judge(args, remaining.is_done() && !has_data, connections.unwrap_or_default())?;
+    // The member of a fleet of every site belongs to this site.
+    let stopped = remaining.containers.iter().filter(|one| waits && !one.every_site).map(|one| one.name.as_str());
+    let names = stopped.collect::<Vec<_>>().join(", ").replace(char::is_control, " ");
+    if names.is_empty() {
+        return Ok(());
+    }
+    Err(CliError::Verdict(format!(
+        "these containers do not run and cannot move, so their files are still at the site: {names}; change their \
+         constraints with `godwit update`, or remove them. The site keeps draining"
+    )))
 }
 
 async fn drain_by(api: &ApiClient, args: &DrainArgs, within: Millis, out: Out) -> Result<(), CliError> {
