@@ -41,7 +41,25 @@ pub fn a_key_is_honoured_or_refused_until_its_loss_is_accepted(mesh: &Mesh) -> R
         depends_on: { b: { condition: service_healthy, required: false } }";
     write(mesh, keys, "  b: *base")?;
     says("godwit apply", "warning: a goes on without p-b")?;
-    says("godwit exec p-a cat /proc/mounts", "/fixed tmpfs ro,")
+    says("godwit exec p-a cat /proc/mounts", "/fixed tmpfs ro,")?;
+    a_service_that_crashes_at_its_start_fails_the_run(mesh)
+}
+
+const CRASHING: &str = "name: q
+services:
+  once: { image: shell, entrypoint: [sh, -c, 'exit 0'] }
+  bad: { image: shell, entrypoint: [sh, -c, 'exit 3'] }
+";
+
+fn a_service_that_crashes_at_its_start_fails_the_run(mesh: &Mesh) -> Result<()> {
+    let (node, says) = (mesh.node(1), |script: &str, expected: &str| says(mesh, script, expected));
+    let run = ended(mesh, &node.post("/v1/projects/apply", &json!({ "compose": CRASHING }).to_string())?)?;
+    ensure!(run["state"] == "failed" && run["error"].to_string().contains("q-bad has failed right after"), "{run}");
+    node.put("/tmp/compose.yaml", CRASHING.as_bytes())?;
+    says("! godwit apply", "q-bad start s1 failed")?;
+    says("! godwit apply --force-recreate", "q-once recreated s1 done")?;
+    says("godwit apply --force-recreate --no-wait", "q-bad recreated s1")?;
+    says("godwit down", "q-bad removed")
 }
 
 #[test]

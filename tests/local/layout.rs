@@ -25,7 +25,7 @@ const CLI: Layers = &[
     &["drain_report"],
     &["approvals", "changes", "checks", "container_text", "founding", "members", "offers", "passages", "proposals"],
     &["actions", "archive_file", "heap", "ledger_source", "logging", "panics", "period", "settings", "several"],
-    &["blocking", "first_second", "losses", "subjects"],
+    &["blocking", "losses", "subjects"],
 ];
 
 const CONTAINERS: Layers = &[

@@ -21,7 +21,6 @@ mod container_text;
 mod drain_report;
 mod drained_volumes;
 mod draining;
-mod first_second;
 mod fleet_changes;
 mod founding;
 #[cfg(target_env = "gnu")]

@@ -4,6 +4,7 @@
 
 pub mod containers;
 pub mod defaults;
+pub mod first_second;
 pub mod fleets;
 pub mod images;
 pub mod login;

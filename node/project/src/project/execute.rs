@@ -4,6 +4,7 @@ use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
 
 use futures::StreamExt;
+use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use godwit_api::view::{ChangeOutcome, ContainerState, ContainerView, Health, OnSiteLoss, Update};
 use reqwest::Method;
@@ -13,7 +14,7 @@ use super::conflicts::{group_of, joins};
 use super::containers::{containers_of, joiners_first, remove, spec_of};
 use super::plan::{Plan, Step, changes_constraints};
 use super::{Action, ApplyFlags, addresses, jobs, of_service, restore, summary};
-use crate::client::{ApiClient, containers, volumes};
+use crate::client::{ApiClient, containers, first_second, volumes};
 use crate::compose::Condition;
 use crate::terminal::error::{ApiError, CliError};
 use crate::terminal::output::Out;
@@ -25,6 +26,9 @@ pub(super) const NO_CHECK: &str = "has no health check";
 
 /// The most containers that are created side by side. An engine mostly waits for the kernel while it starts one.
 const AT_ONCE: usize = 4;
+
+/// The most containers that are watched side by side. Each watch holds one of the log streams that a site allows a user.
+const WATCHED_AT_ONCE: usize = 24;
 
 /// Read while a site creates a container. A site completes that for a client that has left, so an interrupted run waits for it.
 pub(super) static CREATING: RwLock<()> = RwLock::const_new(());
@@ -207,7 +211,7 @@ async fn change_in_place(api: &ApiClient, step: &mut Step<'_>, flags: &ApplyFlag
     } else if let Some(old) = &step.old {
         jobs::cancel_waiting_update(api, &old.view).await?;
     }
-    let Step { wanted, old, action, restarts, has_passed, is_job, .. } = &*step;
+    let Step { wanted, old, action, restarts, has_passed, .. } = &*step;
     let Some(old) = old.as_ref().map(|old| &old.view).filter(|_| *action != Action::Unchanged) else { return Ok(()) };
     let id = old.container.to_string();
     if changes_constraints(api, wanted, old).await? {
@@ -232,11 +236,43 @@ async fn change_in_place(api: &ApiClient, step: &mut Step<'_>, flags: &ApplyFlag
         }
         api.act(Method::POST, &["v1", "containers", &id, "stop"], &[]).await?;
     }
-    let is_down = *action == Action::Revised && old.state == ContainerState::Stopped && !is_job;
-    if *action == Action::Started || (*restarts || is_down) && !has_passed {
+    if step.starts_again() {
         api.act(Method::POST, &["v1", "containers", &id, "start"], &[]).await?;
     }
     Ok(())
+}
+
+impl Step<'_> {
+    /// Whether this run starts the present container outside the trial of a revision.
+    fn starts_again(&self) -> bool {
+        let is_stopped = self.old.as_ref().is_some_and(|old| old.view.state == ContainerState::Stopped);
+        let is_down = self.action == Action::Revised && is_stopped && !self.is_job;
+        self.action == Action::Started || (self.restarts || is_down) && !self.has_passed
+    }
+
+    /// Watches the container that this step has started, if any. A job with a schedule has no run yet.
+    async fn watch_start(&self, api: &ApiClient) -> Result<(), ApiError> {
+        let old = self.old.as_ref().map(|old| &old.view).filter(|_| self.starts_again());
+        match self.successor.as_ref().or(old).filter(|started| started.schedule.is_none()) {
+            Some(started) => first_second::watch(api, started, old.and_then(|old| old.ending.as_ref())).await,
+            None => Ok(()),
+        }
+    }
+}
+
+/// Watches the first second of all containers that a run has started, side by side. One that fails stays deployed.
+pub(super) async fn watch_started(api: &ApiClient, steps: &mut [Step<'_>]) -> Result<(), CliError> {
+    let (mut watched, mut first) = (Vec::new(), Ok(()));
+    for batch in steps.chunks(WATCHED_AT_ONCE) {
+        watched.extend(join_all(batch.iter().map(|step| step.watch_start(api))).await);
+    }
+    for (step, result) in steps.iter_mut().zip(watched) {
+        if let Err(error) = result {
+            step.outcome = Some(ChangeOutcome::Failed);
+            first = first.and(Err(of_service(step.service, error.into())));
+        }
+    }
+    first
 }
 
 async fn remove_joiners(api: &ApiClient, provider: &str, steps: &mut [Step<'_>], out: Out) -> Result<(), CliError> {

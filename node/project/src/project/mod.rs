@@ -103,7 +103,10 @@ pub async fn apply(api: &ApiClient, project: &Project, flags: &ApplyFlags, out: 
     } else if !plan.in_docker.is_empty() {
         from_docker::take_over(api, project, &mut plan, flags, out).await.err()
     } else {
-        execute::execute(api, &project.name, &mut plan, flags, out).await.err()
+        match execute::execute(api, &project.name, &mut plan, flags, out).await {
+            Ok(()) if !flags.no_wait => execute::watch_started(api, &mut plan.steps).await.err(),
+            executed => executed.err(),
+        }
     };
     let orphans = plan.orphans.iter().enumerate();
     let removals =

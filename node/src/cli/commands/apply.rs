@@ -16,7 +16,8 @@ use crate::cli::changes::changes_table;
 #[derive(Args, Debug, Default)]
 #[command(after_help = "Examples:\n  godwit apply\n  godwit apply -f compose.yaml --dry-run\n\n\
     A service whose settings or image have changed is revised in place, and keeps its address, volumes and log.\n\
-    If the new revision fails, it is rolled back, and the services after it are left as they are.")]
+    If the new revision fails, it is rolled back, and the services after it are left as they are.\n\
+    Exit code 1 also if a service that it creates or starts fails in its first second.")]
 pub struct ApplyArgs {
     /// The project
     #[command(flatten)]

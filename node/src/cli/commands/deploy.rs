@@ -8,7 +8,7 @@ use godwit_api::view::{ChangeFleet, Deploy, FleetOptions, OnSiteLoss, ProfileVie
 use godwit_options::{HostAccess, OnDrain, build};
 use godwit_project::client::containers::{self, all_gpus, pending_note, warn_if_too_large};
 use godwit_project::client::defaults::{CONTAINER_LIMITS, SiteDefaults};
-use godwit_project::client::{ApiClient, profiles, vehicles, volumes};
+use godwit_project::client::{ApiClient, first_second, profiles, vehicles, volumes};
 use godwit_project::deployment::backup::ScheduleArgs;
 use godwit_project::deployment::constraints::ConstraintArgs;
 use godwit_project::deployment::devices::{self, HookArgs, ShareArgs};
@@ -30,7 +30,6 @@ use godwit_protocol::device::GPU;
 use godwit_protocol::fleet::MAX_REPLICAS;
 use godwit_protocol::{Bytes, ClientId, MilliCpu, Millis};
 
-use crate::cli::first_second;
 use crate::cli::fleet_changes::{self, HEADING, PolicyArgs, WaitArgs};
 
 /// Arguments of `godwit deploy`.

@@ -8,14 +8,13 @@ use clap::Args;
 use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::view::{ChangeFleet, ContainerView, FleetView};
 use godwit_options::error::chain;
-use godwit_project::client::{ApiClient, fleets};
+use godwit_project::client::{ApiClient, first_second, fleets};
 use godwit_project::terminal::error::{ApiError, CliError};
 use godwit_project::terminal::output::Out;
 use indicatif::ProgressFinish;
 use reqwest::Method;
 
 use crate::cli::container_text::done;
-use crate::cli::first_second;
 use crate::cli::fleet_changes::{WaitArgs, carry_out};
 use crate::cli::several::Failures;
 use crate::cli::subjects::{self, ScopeArgs, Subject};

@@ -1,4 +1,4 @@
-//! Watches a container that was just started, for `godwit deploy`, `start` and `restart`.
+//! Watches a container that was just started, for `godwit deploy`, `apply`, `start` and `restart`.
 //!
 //! The end of the log shows an exit at once. The container's state shows it only after its site's next measurement.
 
@@ -8,10 +8,11 @@ use futures::StreamExt;
 use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::view::{ContainerView, EndCause, EndingView};
 use godwit_deadline::scaled;
-use godwit_project::client::ApiClient;
-use godwit_project::terminal::error::ApiError;
 use serde::de::IgnoredAny;
 use tokio::time::{Instant, sleep, timeout};
+
+use super::ApiClient;
+use crate::terminal::error::ApiError;
 
 /// A container that runs for this long has started.
 const WATCH: Duration = Duration::from_secs(1);
