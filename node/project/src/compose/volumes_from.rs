@@ -6,6 +6,10 @@ use serde_json::Value;
 
 use super::keys::Findings;
 
+/// An image may be absent until its site pulls it, so a plan cannot know the volumes that it declares.
+const NOT_SHARED: &str = "a volume that only the other service's image declares is not shared; before you accept this, \
+    give that service a named volume at each such path";
+
 pub(super) fn expand(tree: &mut Value, findings: &Findings) {
     let users = tree["services"].as_object().into_iter().flatten().filter(|(_, its)| its.get("volumes_from").is_some());
     let expanded: Vec<_> =
@@ -13,7 +17,7 @@ pub(super) fn expand(tree: &mut Value, findings: &Findings) {
     for (name, mounts) in expanded {
         let (path, service) = (format!("services.{name}.volumes_from"), &mut tree["services"][&name]);
         service.as_object_mut().and_then(|keys| keys.remove("volumes_from"));
-        findings.unlikely_loss(&path, "a volume that only an image declares is not shared; list it under `volumes`");
+        findings.loss(&path, NOT_SHARED);
         match mounts {
             Ok(mounts) => service["volumes"] = mounts,
             Err(reason) => findings.error(&path, &reason),
@@ -75,6 +79,9 @@ mod tests {
             );
             load(&[("compose.yaml", file.as_bytes())]).map(|project| project.services[2].deploy.options.clone())
         };
+        let file = "services: { a: { image: i, volumes: ['./a:/a'] }, b: { image: i, volumes_from: [a] } }";
+        let losses = load(&[("compose.yaml", file.as_bytes())]).unwrap().losses;
+        assert!(matches!(&losses[..], [one] if one.key == "services.b.volumes_from" && !one.tolerated), "{losses:?}");
         let inherited = options("'one:/1'", "volumes_from: ['b:ro']").unwrap();
         assert_eq!(inherited, options("'one:/1'", "volumes: ['one:/1:ro']").unwrap());
         for (first, last, expected) in [
