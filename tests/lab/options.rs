@@ -19,7 +19,8 @@ fn mixed_mesh() -> Result<Mesh> {
 const OPTIONS: &str = "-d --name all --memory 64m --user 1000:2000 --workdir /srv --entrypoint /bin/sh --hostname box \
     --env-file /tmp/env --label team=edge --cap-drop ALL --cap-add NET_RAW --ulimit nofile=512:1024 --shm-size 8m \
     --tmpfs /scratch:size=1m,mode=1777 --read-only --init --stop-signal SIGUSR1 --restart on-failure \
-    -v data:/tmp -v /tmp/settings:/etc/settings:ro --secret token=/tmp/token --health-interval 1s --health-retries 1";
+    -v data:/tmp --copy-paths -v /tmp/settings:/etc/settings:ro --secret token=/tmp/token \
+    --health-interval 1s --health-retries 1";
 
 /// Commands in the container, and their output.
 const EFFECTS: [(&str, &str); 11] = [

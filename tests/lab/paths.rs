@@ -71,6 +71,7 @@ fn bound_paths_are_filled_move_and_take_the_hosts_changes_up_to_a_conflict() -> 
     project.says("rm conf/a; godwit apply --dry-run", "shop.app+conf loses ./conf/a")?;
     project.says("godwit apply; ! app 'cat /conf/a'", "No such file")?;
     project.says("godwit down --volumes", "godwit volume rm shop+data ")?;
+    project.says("! sed 's#[.]/data#./renamed#g' compose.yaml | godwit apply -f -", "would not see them")?;
     project.says("godwit apply; app 'cat /data/seed /in/x'", "theirs s2")
 }
 
@@ -79,6 +80,12 @@ fn services_share_a_path_that_one_of_them_writes() -> Result<()> {
     let compose = PROJECT.replace("[./conf:/conf:ro]", "['.:/all:ro']");
     let project = Project::new(&Settings::default(), &compose)?;
     project.says("godwit apply", "shop-reader created")?;
+    let unchosen = "sed /copy_paths/d compose.yaml | godwit apply -f -";
+    project.says(
+        &format!("sed -i \"s#/all:ro'#&, /etc/passwd:/users:ro#\" compose.yaml; ! {unchosen}"),
+        "/etc/passwd (service reader)",
+    )?;
+    project.says(&format!("godwit apply; {unchosen}"), "shop-reader unchanged")?;
     for (from, to) in [("s1", "s2"), ("s2", "s1")] {
         project.0.moves_and_settles("shop-app", from, to)?;
         project.says(&format!("app 'echo {to} | tee /data/in/x /etc/state'"), to)?;
@@ -93,6 +100,7 @@ fn cp_reaches_containers_and_volumes_at_another_site_within_a_tenants_limits() -
     let project = Project::new(&settings, "")?;
     let deploy = "godwit deploy --site s2 --init --user root --entrypoint sleep";
     project.says(&format!("! {deploy} -v ./state:/etc/state cases infinity"), "pass `--copy-paths`")?;
+    project.says(&format!("! {deploy} -v /etc/passwd:/users:ro cases infinity"), "pass `--copy-paths`")?;
     let deploy = format!("{deploy} --copy-paths");
     project.says(&format!("{deploy} --name shop-app -v ./state:/etc/state -v v:/v cases infinity"), "godwit cp")?;
     project

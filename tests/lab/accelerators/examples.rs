@@ -34,7 +34,7 @@ fn the_recognition_service_moves_under_a_kept_connection() -> Result<()> {
     client.put("/tmp/frame", &frame())?;
     client.put("/tmp/client", CLIENT.as_bytes())?;
     let hooks = "--before-move '/srv/hook.py release' --after-move '/srv/hook.py acquire'";
-    let flags = "--site s3 --gpus 1 --memory 512m -v /tmp/open.py:/srv/lib/sitecustomize.py:ro";
+    let flags = "--site s3 --gpus 1 --memory 512m --copy-paths -v /tmp/open.py:/srv/lib/sitecustomize.py:ro";
     sites.says(&format!("godwit deploy --name seer {flags} {hooks} {IMAGE}"), "")?;
     let address = client.container("seer")?.address;
     sites.shows(&format!("curl -sm 2 {address}:8000"), "images")?;

@@ -35,7 +35,10 @@ pub(super) fn scenario(owner: &Node, other: &Node) -> Result<()> {
     shell(MOUNT)?;
 
     shell("mkdir /srv/uploads; chmod 777 /srv/uploads")?;
-    godwit(owner, &format!("deploy --name web -v /srv/uploads:/uploads -v /etc/os-release:/release:ro {IDLE}"))?;
+    godwit(
+        owner,
+        &format!("deploy --name web -v /srv/uploads:/uploads -v /etc/os-release:/release:ro --copy-paths {IDLE}"),
+    )?;
     refused(create("web"), "`godwit.backup.exclude=/srv/uploads`")?;
     ensure!(backups(owner, "web --store share")?.len() == 1, "the incomplete backup is not kept");
     godwit(owner, "update web --label godwit.backup.exclude=/srv/uploads")?;

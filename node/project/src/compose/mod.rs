@@ -97,6 +97,8 @@ pub struct Project {
     pub volumes: Vec<String>,
     /// The named volumes that it only uses.
     pub external_volumes: Vec<String>,
+    /// The volumes for the paths that its services bind, also those that do not run.
+    pub path_volumes: Vec<String>,
     /// The keys that have no effect, and the variables that are not set.
     pub notes: Vec<String>,
     /// The keys without which isolation is weaker or something else runs.
@@ -143,6 +145,8 @@ impl Project {
         networks::attach(&name, top.take("networks"), &mut all[first_active..], is_on_lan, findings);
         all.extend(replicas::further(&name, &all[first_active..], findings));
         mounts::share_paths(&name, &mut all, first_active, findings);
+        let path_volumes =
+            all.iter().flat_map(|service| &service.paths.volumes).map(|path| path.name.clone()).collect();
         let mut active = all.split_off(first_active);
         active.retain(|service| service.replicas > 0);
         let services = arrange::arrange(active, findings);
@@ -157,6 +161,7 @@ impl Project {
             losses: findings.take_losses(),
             accepted_losses: own.texts("accept_losses"),
             first_replicas,
+            path_volumes,
             name,
             services,
         }

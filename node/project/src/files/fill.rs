@@ -36,24 +36,24 @@ struct ScannedPath {
     manifest: Arc<Manifest>,
 }
 
-/// Refuses to make the first copy of a written path until the user has chosen that. A volume that exists has been chosen.
-pub fn refuse_unchosen<'a>(
-    paths: impl Iterator<Item = &'a PathVolume>,
-    list: &VolumeList,
-    names_services: bool,
-    remedy: &str,
-) -> Result<(), CliError> {
-    let describe = |path: &PathVolume| {
-        let user = path.undecided.as_ref().filter(|_| list.named(&path.name).next().is_none())?;
-        Some(if names_services { format!("{} (service {user})", path.shown) } else { path.shown.clone() })
-    };
-    let open = Vec::from_iter(paths.filter_map(describe).collect::<BTreeSet<_>>());
+/// The choice between a copy and a pin, in the flags of `godwit deploy`.
+pub const CHOICE_BY_FLAGS: &str = "pass `--copy-paths` for a copy that moves with the container, or `--pin` to keep the host's \
+    path and stay at this site. A path in this directory that it does not write needs only `:ro`";
+
+/// The user of a written path who must still choose between a copy and a pin. A volume that exists has been chosen.
+pub fn undecided_user<'a>(path: &'a PathVolume, list: &VolumeList) -> Option<&'a String> {
+    path.undecided.as_ref().filter(|_| list.named(&path.name).next().is_none())
+}
+
+/// Refuses to make the first copy of these paths, if there are any, until the user has chosen that.
+pub fn refuse_unchosen(paths: impl IntoIterator<Item = String>, remedy: &str) -> Result<(), CliError> {
+    let open = Vec::from_iter(BTreeSet::from_iter(paths));
     if open.is_empty() {
         return Ok(());
     }
     Err(CliError::Input {
         what: open.join(", "),
-        reason: "a container can write there, and a copy in a volume would part from the host's files".to_owned(),
+        reason: "a copy would part from the host's files as soon as a container or the host writes there".to_owned(),
         remedy: remedy.to_owned(),
     })
 }
@@ -67,9 +67,8 @@ pub async fn check(api: &ApiClient, paths: &ProjectPaths, wanted: &Deploy, out: 
     let list = volumes::list(api, tenant_of(wanted), out).await?;
     // `apply` has asked for all of a project's paths at once.
     if wanted.project.is_none() {
-        let remedy = "pass `--copy-paths` for a copy that moves with the container, or `--pin` to keep the host's path and stay \
-            at this site. A path that it does not write needs only `:ro`";
-        refuse_unchosen(paths.volumes.iter(), &list, false, remedy)?;
+        let open = paths.volumes.iter().filter(|path| undecided_user(path, &list).is_some());
+        refuse_unchosen(open.map(|path| path.shown.clone()), CHOICE_BY_FLAGS)?;
     }
     for volume in &paths.volumes {
         let (path, found) = (ScannedPath::of(volume)?, find(&list, volume, wanted.site.as_deref()));

@@ -1,11 +1,15 @@
 //! Refuses a plan by which a service would start without data that it would have with Docker.
 
-use godwit_api::view::{VolumeList, VolumeView};
-use godwit_options::is_path_volume;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use godwit_api::view::{SpecView, VolumeList, VolumeView};
+use godwit_options::{ConfigFile, is_path_volume};
 
+use super::down::is_kept_aside;
 use super::plan::{Deployed, Plan, Step};
 use super::{Action, ApplyFlags, of_service};
 use crate::client::{ApiClient, volumes};
+use crate::compose::Project;
 use crate::deployment::mounts::{is_read_only_copy, is_written_by};
 use crate::files::fill;
 use crate::terminal::error::CliError;
@@ -15,7 +19,7 @@ impl Plan<'_> {
     pub(super) async fn check_data(
         &self,
         api: &ApiClient,
-        project: &str,
+        project: &Project,
         flags: &ApplyFlags,
         out: Out,
     ) -> Result<(), CliError> {
@@ -24,20 +28,19 @@ impl Plan<'_> {
             |name: &String| self.steps.iter().any(|step| step.wanted.options.named_volumes.contains_key(name));
         volumes::warn_of_namesakes(&list, is_mounted);
         for VolumeView { name, container, .. } in &list.volumes {
-            if container.is_none() && is_written_by(project, name) && !is_mounted(name) && !self.skipped.mounts(name) {
+            if container.is_none()
+                && is_written_by(&project.name, name)
+                && !is_mounted(name)
+                && !self.skipped.mounts(name)
+            {
                 eprintln!("note: no service sees the volume {name}; `godwit cp --volume` fetches its files");
             }
         }
-        let is_used = |name: &str| {
-            self.steps.iter().flat_map(|step| &step.old).any(|old| old.spec.options.named_volumes.contains_key(name))
-        };
-        let paths = self.steps.iter().flat_map(|step| &step.service.paths.volumes).filter(|path| !is_used(&path.name));
-        let remedy = "in each of these services, set `x-godwit: { copy_paths: true }` for a copy that moves with the service, or \
-            `x-godwit: { pin: true }` to keep the host's path and stay at this site; `copy_paths` at the file's top level holds \
-            for all. A path that no service writes needs only `:ro`";
-        fill::refuse_unchosen(paths, &list, true, remedy)?;
+        self.check_choices(api, &list).await?;
         if flags.leave_volumes {
             list.unreachable.clear();
+        } else {
+            self.check_unbound(api, project, &list, out).await?;
         }
         for step in self.steps.iter().filter(|step| step.action.deploys()) {
             let checked = volumes::check_whereabouts(&list, &step.wanted, step.service.deploy.site.is_some());
@@ -45,6 +48,87 @@ impl Plan<'_> {
             if !flags.leave_volumes {
                 step.check_operator(&list)?;
                 step.check_unmounted(api, out).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Refuses the written paths, and the files outside the project, that the user has neither pinned nor chosen to copy.
+    async fn check_choices(&self, api: &ApiClient, list: &VolumeList) -> Result<(), CliError> {
+        let is_used = |name: &str| {
+            self.steps.iter().flat_map(|step| &step.old).any(|old| old.spec.options.named_volumes.contains_key(name))
+        };
+        let mut open = Vec::new();
+        for step in &self.steps {
+            let (name, paths) = (&step.service.name, &step.service.paths);
+            for path in paths.volumes.iter().filter(|path| !is_used(&path.name)) {
+                open.extend(fill::undecided_user(path, list).map(|user| format!("{} (service {user})", path.shown)));
+            }
+            if !paths.unchosen_files(&[]).is_empty() {
+                let files = paths.unchosen_files(&self.present_files(api, step).await);
+                open.extend(files.iter().map(|file| format!("{file} (service {name})")));
+            }
+        }
+        let remedy = "in each of these services, set `x-godwit: { copy_paths: true }` for a copy that moves with the service, or \
+            `x-godwit: { pin: true }` to keep the host's path and stay at this site; `copy_paths` at the file's top level holds \
+            for all. A path in the project that no service writes needs only `:ro`";
+        fill::refuse_unchosen(open, remedy)
+    }
+
+    /// The copied files that a step's service has: those of its replicas, or of the first member of its fleet that answers.
+    async fn present_files(&self, api: &ApiClient, step: &Step<'_>) -> Vec<ConfigFile> {
+        let slots = step.fleet.iter().flat_map(|fleet| &fleet.old).flat_map(|fleet| &fleet.slots);
+        let members = Vec::from_iter(slots.filter_map(|slot| slot.container).map(|id| id.to_string()));
+        let mut specs: FuturesUnordered<_> = members
+            .iter()
+            .map(|id| async move { api.get::<SpecView>(&["v1", "containers", id.as_str(), "spec"], &[]).await })
+            .collect();
+        while let Some(answer) = specs.next().await {
+            if let Ok(spec) = answer {
+                return spec.options.files;
+            }
+        }
+        let replicas = self.steps.iter().filter(|other| other.service.name == step.service.name);
+        replicas.flat_map(|other| &other.old).flat_map(|old| old.spec.options.files.clone()).collect()
+    }
+
+    /// Refuses to create a service while a path that the file does not bind any more has left a volume with containers' writes.
+    /// Once a container is removed, as by `down`, nothing says which service had that bind.
+    async fn check_unbound(
+        &self,
+        api: &ApiClient,
+        project: &Project,
+        list: &VolumeList,
+        out: Out,
+    ) -> Result<(), CliError> {
+        let is_new = |step: &&Step<'_>| match &step.fleet {
+            Some(fleet) => !fleet.has_predecessor(),
+            None => step.action == Action::Created && !step.service.is_further_replica(),
+        };
+        let Some(new) = self.steps.iter().find(is_new) else { return Ok(()) };
+        let is_unbound = |VolumeView { name, .. }: &&VolumeView| {
+            is_written_by(&project.name, name)
+                && !is_kept_aside(name)
+                && !project.path_volumes.contains(name)
+                && !self.skipped.mounts(name)
+                && list.named(name).all(|one| one.container.is_none())
+        };
+        let refusal = |name: &str, (reason, remedy): (String, String)| CliError::Input {
+            what: format!("the volume `{name}`, whose path no service binds as before"),
+            reason,
+            remedy,
+        };
+        if let Some(away) = list.unreachable.iter().find(is_unbound) {
+            return Err(refusal(&away.name, away.absence()));
+        }
+        for VolumeView { name, site, .. } in list.volumes.iter().filter(is_unbound) {
+            if fill::has_own_files(api, name, (*site, &new.wanted), out).await? {
+                let reason = "it has files that did not come from the host, and the new containers would not see them";
+                let remedy = format!(
+                    "if a service needs them, run `godwit cp --volume --archive {name}:/ PATH` with the host's path; then \
+                     delete it with `godwit volume rm {name}`, or keep it and apply with `--leave-volumes`"
+                );
+                return Err(refusal(name, (reason.to_owned(), remedy)));
             }
         }
         Ok(())

@@ -136,7 +136,7 @@ fn incomplete(project: &str, left: &[ProjectChange]) -> CliError {
 }
 
 /// Whether a volume is named `NAME.TIME`, with the time in milliseconds. Only `godwit volume rm` deletes such a one.
-fn is_kept_aside(name: &str) -> bool {
+pub(super) fn is_kept_aside(name: &str) -> bool {
     name.rsplit_once('.').is_some_and(|(_, time)| time.len() >= 13 && time.bytes().all(|byte| byte.is_ascii_digit()))
 }
 

@@ -115,10 +115,10 @@ pub struct DeployArgs {
     /// Publish its ports at these sites of its operator, or at `all`, wherever it runs
     #[arg(long, value_name = "SITES", value_delimiter = ',')]
     pub publish_at: Vec<String>,
-    /// Add a volume (PATH), one that outlives the container (NAME:PATH), or a copy of a path in this directory (./DIR:PATH); `:ro` makes it read-only. Any other host path pins the container, except a small file with `:ro`
+    /// Add a volume (PATH), one that outlives the container (NAME:PATH), or a copy of a path in this directory (./DIR:PATH); `:ro` makes it read-only. Any other host path pins the container, except a small file with `:ro` and --copy-paths
     #[arg(long = "volume", short = 'v', value_name = "MOUNT")]
     pub volumes: Vec<String>,
-    /// Copy the paths in this directory that it can write into volumes, which move; the host then sees none of its writes
+    /// Copy the paths in this directory that it can write, and small `:ro` files outside it, so that it can move; host and container then see none of each other's writes
     #[arg(long)]
     pub copy_paths: bool,
     /// Set an environment variable; KEY alone takes the value from this environment
@@ -319,6 +319,7 @@ fn add_mounts(volumes: &[String], may_copy: bool, deploy: &mut Deploy, out: Out)
             remedy: "`godwit deploy --help` shows the forms".to_owned(),
         })?;
     }
+    fill::refuse_unchosen(list.paths.unchosen_files(&[]), fill::CHOICE_BY_FLAGS)?;
     deploy.volumes = texts(&list.anonymous, "--volume")?;
     let name = deploy.name.as_ref().map_or_else(|| format!("{:08x}", rand::random::<u32>()), ToString::to_string);
     let notes = mounts::share(

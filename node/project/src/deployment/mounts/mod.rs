@@ -51,7 +51,9 @@ pub struct ProjectPaths {
     unshared: Vec<PathBuf>,
     /// Those of them that it can write.
     written_on_host: Vec<PathBuf>,
-    /// Whether the user has chosen copies for the paths that containers write.
+    /// The files outside the project that it gets as copies, each with its path in the container. Zone files do not count.
+    outside_files: Vec<(String, String)>,
+    /// Whether the user has chosen copies for the paths that containers write, and for the files outside the project.
     pub may_copy: bool,
     /// Docker's names for the project's volumes that only bind a path.
     pub binding_volumes: Vec<String>,
@@ -59,6 +61,15 @@ pub struct ProjectPaths {
     pub volumes: Vec<PathVolume>,
     /// The site that the user has named for it.
     pub named_site: Option<String>,
+}
+
+impl ProjectPaths {
+    /// The files outside the project for which the user must still choose between a copy and a pin. `present` are the copies that
+    /// the container has already, which count as chosen.
+    pub fn unchosen_files(&self, present: &[ConfigFile]) -> Vec<String> {
+        let is_open = |target: &String| !self.may_copy && present.iter().all(|file| file.path != *target);
+        self.outside_files.iter().filter(|(_, target)| is_open(target)).map(|(source, _)| source.clone()).collect()
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -148,6 +159,13 @@ impl MountList {
             }
             (Some(size), _) if !is_true_bind && (is_zone || mount.read_only && size <= self.room) => {
                 self.room = self.room.saturating_sub(size);
+                if inside.is_none() && !is_zone && !TIME_ZONE.contains(&mount.target.as_str()) {
+                    let shown = source.display().to_string();
+                    self.notes.push(format!(
+                        "{shown} is copied, and travels with the container; only `apply` or a new deployment renews the copy"
+                    ));
+                    self.paths.outside_files.push((shown, mount.target.clone()));
+                }
                 options.files.push(read_file(source, mount.target)?);
             }
             (_, Some(source)) if !is_true_bind => {

@@ -54,6 +54,29 @@ fn each_bind_becomes_a_copy_a_volume_or_a_true_bind() {
 }
 
 #[test]
+fn a_copy_of_a_file_outside_the_project_must_be_chosen() {
+    let directory = tempfile::tempdir().unwrap();
+    let script = "mkdir p; echo >p/own; echo >far; ln -s ../far p/link";
+    assert!(std::process::Command::new("sh").args(["-ec", script]).current_dir(&directory).status().unwrap().success());
+    let base = directory.path().join("p");
+    for (mount, is_pinned, expected) in [
+        ("../far:/a:ro", false, 1),
+        ("./link:/a:ro", false, 1),
+        ("../far:/a:ro", true, 0),
+        ("./own:/a:ro", false, 0),
+        ("../far:/etc/localtime:ro", false, 0),
+        ("/etc/localtime:/a:ro", false, 0),
+    ] {
+        let (mut list, mut options) = (MountList::new(&base, is_pinned, &[]), RunOptions::default());
+        list.add(Mount::parse(mount, &base).unwrap(), &mut options).unwrap();
+        assert_eq!(list.paths.unchosen_files(&[]).len(), expected, "{mount}");
+        assert!(list.paths.unchosen_files(&options.files).is_empty(), "{mount}");
+        list.paths.may_copy = true;
+        assert!(list.paths.unchosen_files(&[]).is_empty(), "{mount}");
+    }
+}
+
+#[test]
 fn paths_that_differ_get_different_volumes() {
     let long = "x".repeat(80);
     for (one, other) in [("a/b", "a+b"), ("ä", "ö"), (&format!("{long}1"), &format!("{long}2"))] {
