@@ -34,7 +34,14 @@ pub fn a_stopped_container_and_a_sleeper_outlast_dockers_prunes(mesh: &Mesh) -> 
         "",
     )?;
     write("one")?;
-    run("docker container prune -f; docker volume prune -af", "")?;
+    let commit = "docker commit $(docker ps -aq --filter volume=/unnamed) saved";
+    run(&format!("{commit}; docker run --rm --network none --entrypoint cat saved /f; docker rmi saved"), "one Untagged")?;
+    let backed_up = |word: &str| {
+        let backup = "tar -cC /var/lib/docker volumes | tar -xO --wildcards '*/_data/f'";
+        mesh.until("a backup of Docker's volumes has both", LONG, |_| says(node, backup, &[word; 2].join(" ")))
+    };
+    backed_up("one")?;
+    run("docker container prune -f; docker volume prune -af; ! docker volume rm $(docker volume ls -q)", "")?;
     has_files("one")?;
     write("two")?;
     run("docker network prune -f", "")?;
@@ -53,11 +60,14 @@ pub fn a_stopped_container_and_a_sleeper_outlast_dockers_prunes(mesh: &Mesh) -> 
         &format!("docker ps -q | xargs -r docker kill; {PRUNE_ALL}; echo [$(docker ps -aq; docker images -aq)]"),
         "[]",
     )?;
+    // As a boot does.
+    run("umount /var/lib/docker/volumes/*/godwit", "")?;
     node.start()?;
     mesh.until("a packet wakes the sleeper", LONG, |_| sleeper.count())?;
     sleeper.check(&before)?;
     ensure!(sleeper.acknowledged()? == [4711], "the sleeper lacks its files");
     has_files("three")?;
+    backed_up("three")?;
 
     run("godwit rm --force --volumes rest sleeper; godwit volume rm rest", "")?;
     let left = "echo [$(find /var/lib/docker/godwit -mindepth 3; docker volume ls -q)]";

@@ -33,7 +33,8 @@ services:
 ";
 
 /// Leaves nothing of the mesh on a machine.
-const WIPE: &str = "docker ps -aq | xargs -r docker rm -f; rm -rf /var/lib/docker/godwit; docker volume prune -af
+const WIPE: &str = "docker ps -aq | xargs -r docker rm -f; rm -rf /var/lib/docker/godwit
+    grep -o '/var/lib/docker/volumes/[^ /]*/godwit' /proc/mounts | xargs -r umount; docker volume prune -af
     find /etc/godwit /var/lib/godwit -xdev -mindepth 1 -delete";
 
 /// A fault at the site of this number.

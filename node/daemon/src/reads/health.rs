@@ -234,11 +234,15 @@ impl Snapshot {
                 "free space, or mount Docker's disk at its data directory and not inside it; run no prune until then";
             (id, format!("Docker's prunes can delete the files of {}: {why}", name(&id)), Some(remedy.to_owned()))
         });
+        let unmirrored = exposed(Exposure::Mirror).map(|(id, why)| {
+            let remedy = "free space, and include `godwit` of Docker's data directory in that backup until then";
+            (id, format!("a backup of Docker's volumes lacks those of {}: {why}", name(&id)), Some(remedy.to_owned()))
+        });
         let uncopied = exposed(Exposure::Image).map(|(id, why)| Problem {
             problem: format!("after `docker image prune --all`, {} may lack its image: {why}", name(&id)),
             remedy: Some("free space with `godwit image prune`, or keep the image's archive".to_owned()),
         });
-        for (container, problem, remedy) in hooks.chain(losses).chain(troubles).chain(unsheltered) {
+        for (container, problem, remedy) in hooks.chain(losses).chain(troubles).chain(unsheltered).chain(unmirrored) {
             if self.is_operators(&container) { &mut problems } else { &mut guests }.push(Problem { problem, remedy });
         }
         let (no_archive, few_archives) = parts.context.retention.judge_mesh(state, self.is_archive);

@@ -1,4 +1,4 @@
-//! Notes the containers that Docker's prunes could still harm, for `godwit health`.
+//! Notes the containers that Docker's prunes could still harm, or that a backup of its volumes would miss, for `godwit health`.
 //!
 //! Each note is a file with the cause, in the site's run directory, so that it can be written while the data's disk is full.
 
@@ -10,13 +10,15 @@ use godwit_protocol::ContainerId;
 use crate::ErrorKind;
 use crate::disk::list_dir;
 
-/// The part of a container that is within reach of the prunes.
+/// The part of a container that is at risk.
 #[derive(Clone, Copy, Debug)]
 pub enum Exposure {
     /// Its layer, a volume or its record could not be sheltered.
     Files,
     /// Its image could not be copied, and may be in no registry.
     Image,
+    /// A volume has no mirror in Docker's `volumes` directory.
+    Mirror,
 }
 
 impl Exposure {
@@ -24,6 +26,7 @@ impl Exposure {
         run.join("exposed").join(match self {
             Self::Files => "files",
             Self::Image => "image",
+            Self::Mirror => "mirror",
         })
     }
 

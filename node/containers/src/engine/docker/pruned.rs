@@ -102,9 +102,10 @@ impl DockerRuntime {
         Err(ErrorKind::Program { program: "Docker", reason })
     }
 
-    /// Begins the repairs and the copies of images that are due. Asks Docker nothing otherwise.
+    /// Begins the repairs, the mirrors of volumes and the copies of images that are due. Asks Docker nothing otherwise.
     pub(super) fn tend(&self) {
         let records = self.shelter.select(|_| true);
+        self.mount_mirrors(&records);
         let mut exits = self.repairs.exits.lock();
         let exited =
             records.iter().filter(|record| matches!(record.run.state, State::Ended { .. }) && !record.is_removed);

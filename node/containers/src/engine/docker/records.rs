@@ -177,6 +177,22 @@ impl DockerRuntime {
         self.in_shelter(turn, work).await.map(drop)
     }
 
+    /// Mounts the missing mirrors of volumes, on a thread. A failure shows in `godwit health`.
+    pub(super) fn mount_mirrors(&self, records: &[Record]) {
+        let lacks_one = |record: &&Record| record.volumes.iter().any(|(_, name)| self.shelter.lacks_mirror(name));
+        let due: Vec<Record> = records.iter().filter(|record| !record.is_removed).filter(lacks_one).cloned().collect();
+        if due.is_empty() {
+            return;
+        }
+        let (shelter, run) = (Arc::clone(&self.shelter), self.config.run.clone());
+        tokio::task::spawn_blocking(move || {
+            for record in due {
+                let failure = record.volumes.iter().try_for_each(|(_, name)| shelter.mount_mirror(name)).err();
+                Exposure::Mirror.note(&run, record.container, failure.as_ref());
+            }
+        });
+    }
+
     /// Changes the record of a container, if it has one.
     pub(super) async fn amend(
         &self,
@@ -233,7 +249,7 @@ impl DockerRuntime {
             self.delete_volume(name).await?;
         }
         if self.shelter.select(|other| other.container == record.container && !other.is_removed).is_empty() {
-            [Exposure::Files, Exposure::Image]
+            [Exposure::Files, Exposure::Image, Exposure::Mirror]
                 .iter()
                 .for_each(|part| part.note(&self.config.run, record.container, None));
         }

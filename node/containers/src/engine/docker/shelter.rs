@@ -12,15 +12,19 @@
 //! | `images/ID` | the copy of an image |
 //!
 //! `KEY` is the id that Docker gave to the container at its first creation.
+//!
+//! A backup of Docker's `volumes` directory does not follow the links. So each volume has a mirror there, `volumes/NAME/godwit`:
+//! a read-only bind mount of its sheltered directory.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
 use std::fs::{self, DirBuilder};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, symlink};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, symlink};
 use std::path::{Path, PathBuf};
 
 use godwit_protocol::{ContainerId, ImageId, MeshId};
+use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use parking_lot::Mutex;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use serde::{Deserialize, Serialize};
@@ -108,6 +112,8 @@ pub(super) struct Shelter {
     layers: PathBuf,
     /// By their keys.
     records: Mutex<BTreeMap<String, Record>>,
+    /// Held while a volume's mirror is mounted or unmounted.
+    mounting: Mutex<()>,
 }
 
 impl Shelter {
@@ -123,7 +129,8 @@ impl Shelter {
             Some((record.key.clone(), Record { run, is_removed, ..record }))
         };
         let records = list_dir(&root.join("containers")).unwrap_or_default().into_iter().filter_map(read).collect();
-        Self { docker: docker.to_owned(), root, layers: store.join("layers"), records: Mutex::new(records) }
+        let (layers, mounting) = (store.join("layers"), Mutex::default());
+        Self { docker: docker.to_owned(), root, layers, records: Mutex::new(records), mounting }
     }
 
     pub fn get(&self, key: &str) -> Option<Record> {
@@ -168,6 +175,7 @@ impl Shelter {
 
     /// Shelters the layer of a new container, or links a container that was created again to the sheltered layer.
     pub fn link_layer(&self, key: &str, upper: &Path) -> Result<(), ErrorKind> {
+        force_naive_diff(upper).map_err(ErrorKind::io("shelter", upper))?;
         // A project quota needs the work directory beside the upper one.
         link(upper, &self.layers.join(key).join("upper"))?;
         link(&upper.with_file_name("work"), &self.layers.join(key).join("work"))
@@ -175,6 +183,40 @@ impl Shelter {
 
     pub fn link_volume(&self, name: &str, dockers: &Path) -> Result<(), ErrorKind> {
         link(dockers, &self.root.join("volumes").join(name).join("_data"))
+    }
+
+    fn mirror(&self, name: &str) -> PathBuf {
+        self.docker.join("volumes").join(name).join(SHELTER)
+    }
+
+    /// Whether a sheltered volume has no mirror, as after a boot. A copy that a restore has put in its place is none.
+    pub fn lacks_mirror(&self, name: &str) -> bool {
+        let inode = |dir: PathBuf| fs::metadata(dir).ok().map(|found| (found.dev(), found.ino()));
+        let sheltered = inode(self.root.join("volumes").join(name));
+        sheltered.is_some() && sheltered != inode(self.mirror(name)) && self.dockers_volume(name).is_symlink()
+    }
+
+    /// Mounts a volume's mirror, if it lacks one.
+    pub fn mount_mirror(&self, name: &str) -> Result<(), ErrorKind> {
+        let (_alone, mirror) = (self.mounting.lock(), self.mirror(name));
+        if !self.lacks_mirror(name) {
+            return Ok(());
+        }
+        unmount_all(&mirror);
+        let (sheltered, none) = (self.root.join("volumes").join(name), None::<&str>);
+        let mounted = || -> io::Result<()> {
+            make_dir(&mirror)?;
+            mount(Some(sheltered.as_path()), &mirror, none, MsFlags::MS_BIND, none)?;
+            let limits = MsFlags::MS_RDONLY | MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
+            Ok(mount(none, &mirror, none, MsFlags::MS_BIND | MsFlags::MS_REMOUNT | limits, none)?)
+        };
+        mounted().inspect_err(|_| unmount_all(&mirror)).map_err(ErrorKind::io("mount", &mirror))
+    }
+
+    /// Call it once the sheltered directory is gone, so that nothing mounts the mirror again.
+    fn unmount_mirror(&self, name: &str) {
+        let _alone = self.mounting.lock();
+        unmount_all(&self.mirror(name));
     }
 
     /// Stores a record. This process uses it even if the disk is full.
@@ -218,11 +260,15 @@ impl Shelter {
     /// Forgets a container whose record and layer are gone, as with all of Docker's data directory. Returns whether they are.
     pub fn forget_if_wiped(&self, key: &str) -> bool {
         let is_wiped = !self.dir(key).exists() && self.upper(key).is_none();
-        is_wiped && self.records.lock().remove(key).is_some()
+        let Some(record) = is_wiped.then(|| self.records.lock().remove(key)).flatten() else { return false };
+        for (_, name) in record.volumes.iter().filter(|(_, name)| self.volume(name).is_none()) {
+            self.unmount_mirror(name);
+        }
+        true
     }
 
     pub fn delete_volume(&self, name: &str) -> Result<(), ErrorKind> {
-        delete(&self.root.join("volumes").join(name))
+        delete(&self.root.join("volumes").join(name)).map(|()| self.unmount_mirror(name))
     }
 
     /// Deletes a removed container's layer, and then its record.
@@ -252,6 +298,32 @@ pub(super) fn delete(tree: &Path) -> Result<(), ErrorKind> {
 
 pub(super) fn make_dir(dir: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(dir)
+}
+
+fn unmount_all(point: &Path) {
+    while umount2(point, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW).is_ok() {}
+}
+
+/// Makes `docker commit` compare a container's mounted root with its image. Does nothing with containerd's store, which always does.
+///
+/// The `overlay2` driver would archive the upper directory itself, and finds nothing behind a link. It takes that shortcut only
+/// if the short link to the container's init layer names that layer's `diff` directly. So the link gets a detour, inside the init
+/// layer, with which Docker deletes it.
+fn force_naive_diff(upper: &Path) -> io::Result<()> {
+    let lower = upper.with_file_name("lower");
+    let Some(driver) = upper.ancestors().nth(2).filter(|_| lower.exists()) else { return Ok(()) };
+    let short = driver.join(fs::read_to_string(lower)?.split(':').next().unwrap_or_default());
+    let target = fs::read_link(&short)?;
+    let Some(init) = target.parent().filter(|dir| dir.to_string_lossy().ends_with("-init")) else { return Ok(()) };
+    let detour = short.parent().unwrap_or(driver).join(init).join(SHELTER);
+    let (hop, staged) = (detour.join("diff"), detour.join("short"));
+    make_dir(&detour)?;
+    for (link, target) in [(&hop, PathBuf::from("../diff")), (&staged, init.join(SHELTER).join("diff"))] {
+        unless_absent(fs::remove_file(link))?;
+        symlink(target, link)?;
+    }
+    sync_name(&hop)?;
+    fs::rename(staged, short)
 }
 
 /// Makes Docker's path a link to `place`, and moves Docker's tree there unless `place` has one. Repeatable after a crash.
@@ -310,6 +382,18 @@ mod tests {
         fs::create_dir_all(&second).unwrap();
         link(&second, &place).and_then(|()| link(&second, &place)).unwrap();
         assert!(second.join("written").exists());
+    }
+
+    #[test]
+    fn the_link_to_the_init_layer_gets_one_detour() {
+        let root = tempfile::tempdir().unwrap();
+        let driver = root.path();
+        ["l", "a/diff", "a-init/diff/etc"].iter().for_each(|dir| fs::create_dir_all(driver.join(dir)).unwrap());
+        fs::write(driver.join("a/lower"), "l/INIT:l/IMAGE").unwrap();
+        symlink("../a-init/diff", driver.join("l/INIT")).unwrap();
+        (0..2).for_each(|_| force_naive_diff(&driver.join("a/diff")).unwrap());
+        assert_eq!(fs::read_link(driver.join("l/INIT")).unwrap(), Path::new("../a-init/godwit/diff"));
+        assert!(driver.join("l/INIT/etc").exists());
     }
 
     #[test]
