@@ -132,6 +132,12 @@ impl ErrorKind {
         }
     }
 
+    /// Whether the engine has lost or refused something, as during a prune, so that another attempt may succeed.
+    pub(crate) const fn is_interference(&self) -> bool {
+        use ErrorKind::{Absent, Engine, ImageAbsent, PortTaken, WrongImage};
+        matches!(self, Absent | ImageAbsent(_) | WrongImage { .. } | PortTaken(_) | Engine(_)) && !self.is_unclear()
+    }
+
     /// Whether the site lacked memory for the operation.
     #[doc(hidden)]
     pub fn is_out_of_memory(&self) -> bool {

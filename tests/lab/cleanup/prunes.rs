@@ -4,6 +4,7 @@ use anyhow::{Result, ensure};
 use godwit_tests::Mesh;
 use godwit_tests::mesh::Load;
 use godwit_tests::wait::LONG;
+use serde_json::Value;
 
 use crate::alone::{deploy, says};
 use crate::applying::MAKE_IMAGE;
@@ -51,10 +52,12 @@ pub fn a_stopped_container_and_a_sleeper_outlast_dockers_prunes(mesh: &Mesh) -> 
     let (_, sleeper) = mesh.deploy(node, node, &Load::new("sleeper", 4).with("--volume", "/data"))?;
     sleeper.acknowledge(4711)?;
     let before = sleeper.remember()?;
+    let copies = "echo $(ls /var/lib/docker/godwit/*/images | grep -cvF .) copies";
+    mesh.until("both images are copied while their containers run", LONG, |_| says(node, copies, "2 copies"))?;
+    let disk: Value = node.ask(&["df"])?;
+    ensure!(disk["parts"]["images"].as_u64() > Some(1 << 20), "`df` lacks the copies: {disk}");
     write("three")?;
     node.say(&["sleep", "sleeper"])?;
-    let copies = "echo $(ls /var/lib/docker/godwit/*/images | grep -cvF .) copies";
-    mesh.until("both images are copied", LONG, |_| says(node, copies, "2 copies"))?;
     node.kill()?;
     run(
         &format!("docker ps -q | xargs -r docker kill; {PRUNE_ALL}; echo [$(docker ps -aq; docker images -aq)]"),

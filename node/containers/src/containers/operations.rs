@@ -81,7 +81,10 @@ impl<E: Engine> LifecycleOps for Containers<E> {
     }
 
     fn start(&self, container: ContainerId) -> Answer<'_, ()> {
-        Box::pin(within("start", Some(container), SLOW, self.restart(container)))
+        Box::pin(async move {
+            self.engine.await_repair(container).await;
+            within("start", Some(container), SLOW, self.restart(container)).await
+        })
     }
 
     fn stop(&self, container: ContainerId) -> Answer<'_, ()> {

@@ -41,7 +41,7 @@ impl<E: Engine> Containers<E> {
         loop {
             attempts -= 1;
             match self.recover_from(Arc::clone(&checkpoint), former, with_memory).await {
-                Err(cause) if attempts > 0 && is_interference(&cause) => {
+                Err(cause) if attempts > 0 && cause.is_interference() => {
                     tracing::info!(%container, %cause, "cannot create or start the container: trying again");
                 }
                 Err(cause) => return Err(cause),
@@ -72,9 +72,4 @@ impl<E: Engine> Containers<E> {
         }
         Ok(Description { spec, memory, layer, image })
     }
-}
-
-fn is_interference(cause: &ErrorKind) -> bool {
-    use ErrorKind::{Absent, Engine, ImageAbsent, PortTaken, WrongImage};
-    matches!(cause, Absent | ImageAbsent(_) | WrongImage { .. } | PortTaken(_) | Engine(_)) && !cause.is_unclear()
 }

@@ -70,6 +70,11 @@ pub trait Engine: Clone + Send + Sync + 'static {
     /// Begins to save the image of a container that will not run for a while, if the engine's own cleanup could delete it.
     fn keep_image(&self, _container: ContainerId) {}
 
+    /// Waits until a container that the engine's own cleanup has removed is created again, or until that has failed.
+    fn await_repair(&self, _container: ContainerId) -> impl Future<Output = ()> + Send {
+        std::future::ready(())
+    }
+
     /// Clears away what the engine itself has forgotten of a container that was removed.
     fn clear(&self, found: &Container) -> impl Future<Output = Result<(), ErrorKind>> + Send;
 

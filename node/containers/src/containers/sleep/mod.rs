@@ -70,7 +70,12 @@ impl<E: Engine> SleepOps for Containers<E> {
     }
 
     fn wake(&self, container: ContainerId, platform: Platform) -> Answer<'_, ()> {
-        Box::pin(within("wake", Some(container), TRANSFER, self.wake_group(container, platform)))
+        Box::pin(async move {
+            for member in self.sleepers.of(&container).map(|sleep| sleep.running()).unwrap_or_default() {
+                self.engine.await_repair(member).await;
+            }
+            within("wake", Some(container), TRANSFER, self.wake_group(container, platform)).await
+        })
     }
 
     fn make_ready(&self, container: ContainerId, platform: Platform) -> Answer<'_, ()> {

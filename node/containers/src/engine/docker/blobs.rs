@@ -64,6 +64,16 @@ impl Blobs {
         self.complete(image, dir)
     }
 
+    /// Fills a directory with hard links to an image's blobs. Its layers may be compressed, so only Docker can load it. Blocks.
+    pub fn link(&self, image: ImageId, dir: &Path) -> Result<(), ErrorKind> {
+        let absent = || ErrorKind::ImageAbsent(image.to_string());
+        let found = self.0.iter().find(|one| one.image == image).ok_or_else(absent)?;
+        let link = |file: &Path, name: String| fs::hard_link(file, dir.join(name)).map_err(ErrorKind::io("link", file));
+        link(&found.configuration, image.to_string())?;
+        let layers: BTreeSet<LayerId> = found.layers.iter().map(|(layer, _)| *layer).collect();
+        layers.into_iter().try_for_each(|layer| link(self.file(layer).ok_or_else(absent)?, layer.to_string()))
+    }
+
     /// Adds the layers that an image directory lacks. Blocks.
     pub fn complete(&self, image: ImageId, dir: &Path) -> Result<(), ErrorKind> {
         for layer in image::layers(image, dir)?.into_iter().filter(|layer| !dir.join(layer.to_string()).exists()) {

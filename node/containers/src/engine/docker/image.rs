@@ -284,7 +284,7 @@ impl DockerRuntime {
     }
 
     /// The files of containerd's store; none with Docker's own.
-    async fn blobs(&self) -> Result<Option<Blobs>, ErrorKind> {
+    pub(super) async fn blobs(&self) -> Result<Option<Blobs>, ErrorKind> {
         if self.store == Store::Engine {
             return Ok(None);
         }

@@ -1,18 +1,23 @@
-//! Copies the image of a container that does not run into the [shelter](super::shelter), and loads it again after a prune.
+//! Copies a container's image into the [shelter](super::shelter), and loads it again after a prune.
 //!
-//! Docker spares only the images of containers that it still has. A copy stays until the last container of its image is removed.
+//! Docker spares only the images of containers that it still has. An image that may be in no registry is copied when its container
+//! starts or arrives, because an exit or a power cut gives no notice. Any other is copied when its container comes to rest. A copy
+//! stays until the last container of its image is removed.
 
 use std::collections::HashMap;
-use std::path::PathBuf;
+use std::fs::File;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use godwit_protocol::ImageId;
 use parking_lot::Mutex;
+use tokio::sync::MutexGuard;
 
 use super::shelter::{Record, delete, make_dir};
 use super::{DockerRuntime, Exposure, Store};
 use crate::blocking::on_thread;
-use crate::disk::{free_bytes, list_dir, sync};
+use crate::disk::{free_bytes, list_dir};
 use crate::tree_move::rename_synced;
 use crate::{ErrorKind, Spec};
 
@@ -29,11 +34,18 @@ pub(super) struct ImageCopies {
     begun: Mutex<HashMap<ImageId, Instant>>,
     /// Held while a copy is written, so that two do not count on the same room.
     writing: tokio::sync::Mutex<()>,
+    /// Whether this process has looked for the partial copies of an earlier one.
+    has_collected: AtomicBool,
 }
 
 impl DockerRuntime {
     fn image_copy(&self, image: ImageId) -> PathBuf {
         self.shelter.images().join(image.to_string())
+    }
+
+    /// Whether a container's image is known to have come from a registry. Containerd's store gives a digest to every image.
+    pub(super) fn has_registry(&self, record: &Record) -> bool {
+        self.store == Store::Engine && !record.image_digests.is_empty()
     }
 
     /// Begins to copy a container's image, unless there is a copy.
@@ -48,9 +60,8 @@ impl DockerRuntime {
         tokio::spawn(async move {
             let failure = engine.copy_image(image).await.err();
             for record in engine.shelter.select(|record| record.image == Some(image) && !record.is_removed) {
-                // Containerd's store gives a digest to an image of no registry too.
-                let has_registry = engine.store == Store::Engine && !record.image_digests.is_empty();
-                Exposure::Image.note(&engine.config.run, record.container, failure.as_ref().filter(|_| !has_registry));
+                let cause = failure.as_ref().filter(|_| !engine.has_registry(&record));
+                Exposure::Image.note(&engine.config.run, record.container, cause);
             }
             engine.collect_image_copies().await;
         });
@@ -61,17 +72,31 @@ impl DockerRuntime {
         if copy.exists() || !self.is_image_used(image) {
             return Ok(());
         }
-        make_dir(&dir).map_err(ErrorKind::io("create", &dir))?;
-        // Docker writes its export to the same disk first.
-        let (needed, free) = (self.image_size(image).await?.saturating_mul(2) + HEADROOM_BYTES, free_bytes(&dir)?);
-        if free < needed {
-            return Err(ErrorKind::DiskFull { path: dir, needed, free });
-        }
         let partial = copy.with_extension(format!("{:08x}", rand::random::<u32>()));
-        self.save_image_into(image, partial.clone()).await?;
+        if !self.link_image(image, partial.clone()).await? {
+            make_dir(&dir).map_err(ErrorKind::io("create", &dir))?;
+            // Docker writes its export to the same disk first.
+            let (needed, free) = (self.image_size(image).await?.saturating_mul(2) + HEADROOM_BYTES, free_bytes(&dir)?);
+            if free < needed {
+                return Err(ErrorKind::DiskFull { path: dir, needed, free });
+            }
+            self.save_image_into(image, partial.clone()).await?;
+        }
         on_thread(move || {
-            sync(std::slice::from_ref(&partial))?;
+            // File by file: a sync of the file system would also wait for the writes of all containers.
+            let sync = |path: &Path| File::open(path).and_then(|file| file.sync_all()).map_err(ErrorKind::io("sync", path));
+            list_dir(&partial)?.iter().chain([&partial]).try_for_each(|path| sync(path))?;
             rename_synced(&partial, &copy).map_err(ErrorKind::io("move", &partial))
+        })
+        .await
+    }
+
+    /// Copies an image by hard links, which take no room. Returns false unless containerd's store has it on the same mount.
+    async fn link_image(&self, image: ImageId, dir: PathBuf) -> Result<bool, ErrorKind> {
+        let Some(blobs) = self.blobs().await? else { return Ok(false) };
+        on_thread(move || {
+            make_dir(&dir).map_err(ErrorKind::io("create", &dir))?;
+            blobs.link(image, &dir).map(|()| true).or_else(|_| delete(&dir).map(|()| false))
         })
         .await
     }
@@ -80,9 +105,30 @@ impl DockerRuntime {
         !self.shelter.select(|record| record.image == Some(image) && !record.is_removed).is_empty()
     }
 
-    /// Deletes the partial copies, and those that no container needs. While a copy is written, its task does that afterwards.
+    /// Begins to delete the copies that an earlier process has left, at the first call.
+    pub(super) fn collect_image_copies_once(&self) {
+        if !self.copies.has_collected.swap(true, Ordering::Relaxed) {
+            self.collect_image_copies_later();
+        }
+    }
+
+    /// Deletes the partial copies, and those that no container needs. Does not wait for a copy that is being written.
     pub(super) async fn collect_image_copies(&self) {
-        let Ok(_alone) = self.copies.writing.try_lock() else { return };
+        match self.copies.writing.try_lock() {
+            Ok(alone) => self.delete_unused_copies(alone).await,
+            Err(_) => self.collect_image_copies_later(),
+        }
+    }
+
+    fn collect_image_copies_later(&self) {
+        let engine = self.clone();
+        tokio::spawn(async move {
+            let alone = engine.copies.writing.lock().await;
+            engine.delete_unused_copies(alone).await;
+        });
+    }
+
+    async fn delete_unused_copies(&self, _alone: MutexGuard<'_, ()>) {
         self.copies.begun.lock().retain(|image, _| self.is_image_used(*image));
         let image_of = |path: &PathBuf| path.file_name()?.to_str()?.parse::<ImageId>().ok();
         let mut unused = list_dir(&self.shelter.images()).unwrap_or_default();

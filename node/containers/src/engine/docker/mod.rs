@@ -171,6 +171,9 @@ impl Engine for DockerRuntime {
         self.renew_resolv_conf(found).await?;
         self.launch(found).await?;
         self.redirect_if_running(&found.id).await;
+        if let Some(record) = self.shelter.find(&found.id).filter(|record| !self.has_registry(record)) {
+            self.copy_image_of(&record);
+        }
         Ok(())
     }
 
@@ -192,6 +195,10 @@ impl Engine for DockerRuntime {
             .select(|record| record.container == container)
             .iter()
             .for_each(|record| self.copy_image_of(record));
+    }
+
+    async fn await_repair(&self, container: ContainerId) {
+        self.await_creation_of(container).await;
     }
 
     async fn clear(&self, found: &Container) -> Result<(), ErrorKind> {

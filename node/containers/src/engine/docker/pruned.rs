@@ -15,18 +15,23 @@ use parking_lot::Mutex;
 use super::records::turn;
 use super::shelter::Record;
 use super::{DockerRuntime, LABEL_CONTAINER, LABEL_KEY, NETWORK, update};
+use crate::blocking::TRANSFER;
 use crate::engine::Container;
 use crate::network::bridge_ports::BridgePorts;
 use crate::{ErrorKind, Spec, State};
 
-/// How long a question about one container waits for its creation. Loading a large image takes longer.
+/// How long a question about one container waits for its creation. Loading a large image takes longer, and a start waits for that.
 const CREATING: Duration = Duration::from_secs(10);
 
 /// The pause after a failure, before the site tries again unasked, or pulls again.
 pub(super) const RETRY: Duration = Duration::from_secs(30);
 
-/// How long a container has exited before its image is copied. A handoff or a removal ends sooner.
-const RESTING: Duration = Duration::from_secs(3);
+/// The attempts to create a container again while a prune is still removing its image or its network.
+const ATTEMPTS: u32 = 3;
+
+/// How long a container has been seen exited, or running after its arrival, before its image is copied. A handoff or a removal
+/// ends sooner.
+const SETTLING: Duration = Duration::from_secs(3);
 
 /// The repairs that are under way or have failed.
 #[derive(Default)]
@@ -35,8 +40,8 @@ pub(super) struct Repairs {
     creating: Mutex<HashMap<String, Arc<tokio::sync::Mutex<()>>>>,
     /// The time and cause of the last failure, by key.
     failures: Mutex<HashMap<String, (Instant, String)>>,
-    /// Since when each container has been seen exited, by key.
-    exits: Mutex<HashMap<String, Instant>>,
+    /// Since when each container has needed a copy of its image, by key.
+    in_need: Mutex<HashMap<String, Instant>>,
     /// When each container last failed to be sheltered, by key.
     pub unsheltered: Mutex<HashMap<String, Instant>>,
     /// Held by the task that repairs unasked.
@@ -75,13 +80,28 @@ impl DockerRuntime {
         let mut all: Vec<_> = listed.iter().filter(|one| update::is_aside(one) == is_aside).filter_map(id).collect();
         for Record { key, .. } in recorded.into_iter().filter(|record| !keys.contains(&record.key)) {
             if wants_one {
-                let (engine, key) = (self.clone(), key.clone());
-                let creation = tokio::spawn(async move { engine.bring_back(&key).await });
-                drop(tokio::time::timeout(scaled(CREATING), creation).await);
+                self.await_creation(key.clone(), CREATING).await;
             }
             all.extend(self.shelter.get(&key).filter(is_asked).map(|record| (record.container, record.id)));
         }
         Ok(all)
+    }
+
+    /// Creates a container again if Docker has removed it, and waits for as long as an image may take to load.
+    pub(super) async fn await_creation_of(&self, container: ContainerId) {
+        let is_its = |record: &Record| record.container == container && !record.is_removed && !record.is_aside;
+        for record in self.shelter.select(is_its) {
+            if !self.shelter.is_in_docker(&record.id) {
+                self.await_creation(record.key, TRANSFER).await;
+            }
+        }
+    }
+
+    /// The creation goes on after the timeout.
+    async fn await_creation(&self, key: String, timeout: Duration) {
+        let engine = self.clone();
+        let creation = tokio::spawn(async move { engine.bring_back(&key).await });
+        drop(tokio::time::timeout(scaled(timeout), creation).await);
     }
 
     /// Refuses to start a container that Docker lacks, or whose links do not lead to its files yet.
@@ -106,13 +126,18 @@ impl DockerRuntime {
     pub(super) fn tend(&self) {
         let records = self.shelter.select(|_| true);
         self.mount_mirrors(&records);
-        let mut exits = self.repairs.exits.lock();
-        let exited =
-            records.iter().filter(|record| matches!(record.run.state, State::Ended { .. }) && !record.is_removed);
-        let since = |record: &Record| exits.get(&record.key).copied().unwrap_or_else(Instant::now);
-        let resting: Vec<(&Record, Instant)> = exited.map(|record| (record, since(record))).collect();
-        *exits = resting.iter().map(|(record, since)| (record.key.clone(), *since)).collect();
-        for (record, _) in resting.iter().filter(|(_, since)| since.elapsed() >= RESTING) {
+        self.collect_image_copies_once();
+        let needs_copy = |record: &&Record| match record.run.state {
+            State::Ended { .. } => true,
+            State::Running => !self.has_registry(record),
+            State::Prepared | State::Absent => false,
+        };
+        let mut in_need = self.repairs.in_need.lock();
+        let since = |record: &Record| in_need.get(&record.key).copied().unwrap_or_else(Instant::now);
+        let kept = records.iter().filter(|record| !record.is_removed);
+        let needy: Vec<(&Record, Instant)> = kept.filter(needs_copy).map(|record| (record, since(record))).collect();
+        *in_need = needy.iter().map(|(record, since)| (record.key.clone(), *since)).collect();
+        for (record, _) in needy.iter().filter(|(_, since)| since.elapsed() >= SETTLING) {
             self.copy_image_of(record);
         }
 
@@ -191,7 +216,13 @@ impl DockerRuntime {
     async fn bring_back(&self, key: &str) {
         let creating = Arc::clone(self.repairs.creating.lock().entry(key.to_owned()).or_default());
         let _alone = creating.lock().await;
-        match self.create_again(key).await {
+        let mut created = self.create_again(key).await;
+        for _ in 1..ATTEMPTS {
+            if created.as_ref().is_err_and(ErrorKind::is_interference) {
+                created = self.create_again(key).await;
+            }
+        }
+        match created {
             Ok(()) => drop(self.repairs.failures.lock().remove(key)),
             Err(cause) if self.note_failure(key, &cause) => {
                 tracing::warn!(engine_id = key, %cause, "cannot create a container again that Docker has removed");
