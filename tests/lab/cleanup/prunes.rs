@@ -35,8 +35,6 @@ pub fn a_stopped_container_and_a_sleeper_outlast_dockers_prunes(mesh: &Mesh) -> 
         "",
     )?;
     write("one")?;
-    let commit = "docker commit $(docker ps -aq --filter volume=/unnamed) saved";
-    run(&format!("{commit}; docker run --rm --network none --entrypoint cat saved /f; docker rmi saved"), "one Untagged")?;
     let backed_up = |word: &str| {
         let backup = "tar -cC /var/lib/docker volumes | tar -xO --wildcards '*/_data/f'";
         mesh.until("a backup of Docker's volumes has both", LONG, |_| says(node, backup, &[word; 2].join(" ")))
@@ -44,7 +42,14 @@ pub fn a_stopped_container_and_a_sleeper_outlast_dockers_prunes(mesh: &Mesh) -> 
     backed_up("one")?;
     run("docker container prune -f; docker volume prune -af; ! docker volume rm $(docker volume ls -q)", "")?;
     has_files("one")?;
+    // The image inherits the labels of a container that was created again. Neither of its containers may pass for that one.
+    let commit = "docker commit $(docker ps -q --filter volume=/unnamed) saved
+        docker run --name other --network none --entrypoint cat saved /f";
+    run(commit, " one status")?;
+    run(&deploy("twin", "").replace(" shell ", " saved "), "")?;
     write("two")?;
+    run("echo [$(godwit exec twin -- cat /f)]; godwit rm --force --volumes twin", "[one]")?;
+    run("docker rm --volumes other; docker rmi saved", "")?;
     run("docker network prune -f", "")?;
     has_files("two")?;
 

@@ -16,7 +16,7 @@ use godwit_protocol::device::GPU;
 
 use super::group::SHARING;
 use super::records::turn;
-use super::{DockerRuntime, LABEL_CONTAINER, LABEL_MESH, LABEL_SPEC, stored_spec};
+use super::{DockerRuntime, LABEL_CONTAINER, LABEL_KEY, LABEL_MESH, LABEL_SPEC, stored_spec};
 use crate::blocking::on_thread;
 use crate::engine::{Container, Engine, without_mptcp};
 use crate::network::{self, BRIDGE, iptables, ipv6, setup};
@@ -210,6 +210,7 @@ impl DockerRuntime {
         let labels = HashMap::from([
             (LABEL_MESH.to_owned(), self.config.mesh.to_string()),
             (LABEL_CONTAINER.to_owned(), deploy.container.to_string()),
+            (LABEL_KEY.to_owned(), String::new()),
             (LABEL_SPEC.to_owned(), stored_spec::label(spec)?),
         ]);
         let port = |port: &Port| format!("{}/{}", port.container, port.protocol);

@@ -84,7 +84,8 @@ impl DockerRuntime {
         }
         on_thread(move || {
             // File by file: a sync of the file system would also wait for the writes of all containers.
-            let sync = |path: &Path| File::open(path).and_then(|file| file.sync_all()).map_err(ErrorKind::io("sync", path));
+            let sync =
+                |path: &Path| File::open(path).and_then(|file| file.sync_all()).map_err(ErrorKind::io("sync", path));
             list_dir(&partial)?.iter().chain([&partial]).try_for_each(|path| sync(path))?;
             rename_synced(&partial, &copy).map_err(ErrorKind::io("move", &partial))
         })

@@ -40,7 +40,13 @@ impl DockerRuntime {
         let inspected = self.docker.inspect_container(id, None::<InspectContainerOptions>).await?;
         let has_hosts_pids = inspected.host_config.as_ref().and_then(|host| host.pid_mode.as_deref()) == Some("host");
         let label = |name: &str| inspected.config.as_ref()?.labels.as_ref()?.get(name).cloned();
-        let (in_mesh, key) = (label(LABEL_CONTAINER).and_then(|id| id.parse().ok()), label(LABEL_KEY));
+        // Another's container has these labels too if its image is a commit of one of ours.
+        let is_ours = |container: &ContainerId| {
+            inspected.name.as_ref().is_some_and(|name| name.contains(&container.short()))
+                || self.shelter.find(id).is_some()
+        };
+        let in_mesh = label(LABEL_CONTAINER).and_then(|id| id.parse::<ContainerId>().ok()).filter(is_ours);
+        let key = label(LABEL_KEY).filter(|key| !key.is_empty());
         let is_aside = inspected.name.as_ref().is_some_and(|name| name.ends_with(ASIDE));
         let image = inspected.image.clone().unwrap_or_default();
         let mut found = container(&self.root, self.store, id, inspected);

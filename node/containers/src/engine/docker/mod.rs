@@ -76,7 +76,8 @@ pub const LABEL_MESH: &str = "io.godwit.mesh";
 pub const LABEL_CONTAINER: &str = "io.godwit.container";
 /// The container's specification, as JSON, or a redacted copy if it may have secrets.
 pub const LABEL_SPEC: &str = "io.godwit.spec";
-/// Of a container that was created again after Docker had removed it: its first id, by which its files are found.
+/// Of a container that was created again after Docker had removed it: its first id, by which its files are found. It is
+/// empty otherwise, so that no container inherits one from its image.
 const LABEL_KEY: &str = "io.godwit.key";
 
 /// The backend.
@@ -146,10 +147,13 @@ impl DockerRuntime {
         WorkDir::of(&self.config.run, container)
     }
 
-    fn labels(&self, container: Option<ContainerId>) -> HashMap<String, Vec<String>> {
+    /// Docker's filters for the mesh's containers, or for one. The labels alone would also match whatever runs from an image
+    /// that `docker commit` has made of such a container.
+    fn filters(&self, container: Option<ContainerId>) -> HashMap<String, Vec<String>> {
         let mut labels = vec![format!("{LABEL_MESH}={}", self.config.mesh)];
         labels.extend(container.map(|container| format!("{LABEL_CONTAINER}={container}")));
-        HashMap::from([("label".into(), labels)])
+        let id = container.map_or_else(|| "[0-9a-f]{8}".to_owned(), |container| container.short());
+        HashMap::from([("label".into(), labels), ("name".into(), vec![format!("[.]{id}")])])
     }
 }
 

@@ -52,7 +52,7 @@ pub(super) struct Repairs {
 
 /// The key of a container in Docker's list.
 fn key_of(summary: &ContainerSummary) -> Option<&String> {
-    summary.labels.as_ref()?.get(LABEL_KEY).or(summary.id.as_ref())
+    summary.labels.as_ref()?.get(LABEL_KEY).filter(|key| !key.is_empty()).or(summary.id.as_ref())
 }
 
 impl DockerRuntime {
@@ -71,7 +71,7 @@ impl DockerRuntime {
         if wants_one && !recorded.is_empty() {
             self.mend_network().await;
         }
-        let options = ListContainersOptionsBuilder::new().all(true).filters(&self.labels(only)).build();
+        let options = ListContainersOptionsBuilder::new().all(true).filters(&self.filters(only)).build();
         let listed = self.docker.list_containers(Some(options)).await?;
         let keys: BTreeSet<&String> = listed.iter().filter_map(key_of).collect();
         let id = |summary: &ContainerSummary| {

@@ -77,7 +77,7 @@ impl DockerRuntime {
     }
 
     async fn list_running(&self) -> Result<Running, ErrorKind> {
-        let options = ListContainersOptionsBuilder::new().filters(&self.labels(None)).build();
+        let options = ListContainersOptionsBuilder::new().filters(&self.filters(None)).build();
         let running = self.docker.list_containers(Some(options)).await?.into_iter().filter_map(|summary| {
             let container: ContainerId = summary.labels?.get(LABEL_CONTAINER)?.parse().ok()?;
             Some((summary.id?, container))
