@@ -24,7 +24,7 @@ pub fn with_suffix(name: &Text<63>, suffix: &str) -> Text<63> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Kind {
-    /// Only its named volumes need to survive: it is stopped here and started there.
+    /// Only its volumes need to survive: it is stopped here and started there.
     Stateless,
     /// Memory and writable layer move.
     Stateful,

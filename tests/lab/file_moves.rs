@@ -62,9 +62,9 @@ impl Sites {
     }
 
     fn stateless_moves(&self) -> Result<()> {
-        self.says("run web --stateless; at web 'touch /scratch'", "")?;
+        self.says("run web --stateless -v /unnamed; at web 'touch /scratch /unnamed/kept'", "")?;
         self.moves("web --to s2")?;
-        self.shows("at web 'cat /d/runs; test ! -e /scratch'", "up down up")
+        self.shows("at web 'cat /d/runs; test ! -e /scratch; test -e /unnamed/kept'", "up down up")
     }
 
     fn stopped_moves(&self) -> Result<()> {

@@ -92,6 +92,9 @@ pub fn a_volume_without_a_name_is_deleted_only_on_request(mesh: &Mesh) -> Result
     run(&format!("docker inspect shell >/dev/null || {{ {MAKE_IMAGE}; }}; {single}; godwit rm --force till"), "")?;
     run(&format!("godwit volume export {0} | tar -xO; godwit volume rm {0}", listed("till")), "paid")?;
     run(&format!("{single}; godwit rm --force --volumes till; echo [{}]", listed("till")), "[]")?;
+    let stateless = format!("{}; {}", deploy("till", "--stateless -v /unnamed"), write("till"));
+    run(&format!("{stateless}; godwit rm --force till"), "")?;
+    run(&format!("godwit volume export {0} | tar -xO; godwit volume rm {0}", listed("till")), "paid")?;
 
     let service = "{ image: shell, entrypoint: [sleep, infinity], stop_signal: SIGKILL, volumes: [/unnamed] }";
     node.put("/tmp/kiosk.yaml", format!("{{ name: kiosk, services: {{ db: {service} }} }}").as_bytes())?;

@@ -12,8 +12,8 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
+use godwit_oci::member::SHM;
 use godwit_oci::remount::CONTENT;
-use godwit_protocol::container::Kind;
 use godwit_protocol::{ContainerId, Hash};
 use tokio::sync::Mutex;
 
@@ -67,12 +67,10 @@ pub(super) fn with_lasting_volumes(mut deploy: Deploy, scope: Hash) -> Deploy {
     deploy
 }
 
-/// A deployment as its container's removal sees it. Volumes without a name end with a Pod, as an `emptyDir` does, and with a
-/// stateless container that has no prefix, as they do at each of its moves.
+/// A deployment as its container's removal sees it. Volumes without a name end with a Pod, as Kubernetes ends an `emptyDir`.
 pub(super) fn as_removed(state: &Path, deploy: Deploy) -> Deploy {
-    let has_data = deploy.kind == Kind::Stateful && deploy.options.pod.is_none();
     match removal_note(state, deploy.container) {
-        Some((_, scope)) if has_data => with_lasting_volumes(deploy, scope),
+        Some((_, scope)) if deploy.options.pod.is_none() => with_lasting_volumes(deploy, scope),
         _ => deploy,
     }
 }
@@ -87,6 +85,11 @@ pub fn sweep_kept_volumes(state: &Path) {
 /// The name under which the volume at a mount point outlives its container, if it does.
 pub fn kept_name(deploy: &Deploy, at: &str) -> Option<String> {
     deploy.volume_named_at(at).cloned().or_else(|| Some(unnamed_volume(deploy.options.volume_prefix.as_ref()?, at)))
+}
+
+/// Whether the volume at a mount point outlives a removal, and so stays with a stateless container too.
+pub(super) fn is_lasting(deploy: &Deploy, at: &str) -> bool {
+    kept_name(deploy, at).is_some() || deploy.options.pod.is_none() && at != SHM
 }
 
 /// The name under which the volume at a mount point is kept, if its container has this `volume_prefix` and no name for it.

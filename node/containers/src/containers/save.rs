@@ -36,7 +36,7 @@ use super::freeze::{check_space, dump_of, still_left_out};
 use super::group::all;
 use super::hooks::HookTurn;
 use super::job::JobLogs;
-use super::kept_volumes::kept_name;
+use super::kept_volumes::is_lasting;
 use super::needs::NeedsBook;
 use super::sleep::{Sleep, SleepCheckpoint};
 use super::{Config, Containers, config_files};
@@ -331,7 +331,7 @@ impl<E: Engine> SaveJob<E> {
     }
 
     fn has_lasting_volume(&self) -> bool {
-        self.members.iter().any(|one| one.found.volumes.iter().any(|(at, _)| kept_name(&one.spec.deploy, at).is_some()))
+        self.members.iter().any(|one| one.found.volumes.iter().any(|(at, _)| is_lasting(&one.spec.deploy, at)))
     }
 
     fn has_no_process(&self) -> bool {

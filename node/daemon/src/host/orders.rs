@@ -107,6 +107,9 @@ fn changes_architecture(core: &LoopCore, task: &Task, target: &SiteId) -> bool {
         .is_some_and(|(offer, its)| offer.body.needs.architecture.as_str() != its)
 }
 
+/// The first rules under which every site knows that a stateless container moves with all its volumes.
+const UNNAMED_VOLUME_RULES: u16 = 6;
+
 /// The plan of a move of files to this target; none for another handoff.
 fn file_plan(core: &LoopCore, task: &Task, target: &SiteId) -> Option<FilePlan> {
     let state = core.ledger.committed();
@@ -114,7 +117,12 @@ fn file_plan(core: &LoopCore, task: &Task, target: &SiteId) -> Option<FilePlan> 
     let drops_layer = files.may_restart && changes_architecture(core, task, target);
     let sleep =
         files.is_asleep.then_some(godwit_containers::containers::SleepPlan { keeps_memory: files.keeps_memory() });
-    Some(FilePlan { sleep, is_stopped: files.is_stopped, has_layer: is_stateful(core, task) && !drops_layer })
+    Some(FilePlan {
+        sleep,
+        is_stopped: files.is_stopped,
+        has_layer: is_stateful(core, task) && !drops_layer,
+        has_unnamed_volumes: state.rules() >= UNNAMED_VOLUME_RULES,
+    })
 }
 
 /// The terms of an attempt, by the winner's bid. Under rules 1 a bid has no attributes, and its announcement counts.

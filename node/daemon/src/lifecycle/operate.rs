@@ -116,7 +116,7 @@ impl Lifecycle {
         state.check_may_leave(&container).map_err(|refusal| super::group::refused(&refusal))?;
         let attributes = state.container_attributes(&container);
         let note = state.container(&container).map(|known| tenants::note(state, known.register.address, attributes));
-        // A service's container is made on demand, and no user removes it.
+        // Requests create a service's containers without bound, and each would leave a copy of its image's volumes.
         let scope = (!attributes.has::<Instance>()).then(|| state.first_name_scope(&container));
         let this = self.clone();
         Ok(Completion::spawn(async move {

@@ -14,7 +14,6 @@ use godwit_project::terminal::output::Out;
 use godwit_project::terminal::output::layout::{Layout, NarrowColumns};
 use godwit_project::terminal::output::table::{bytes, cores, or_dash, short, shown, span};
 use godwit_protocol::Time;
-use godwit_protocol::container::Kind;
 use reqwest::Method;
 
 use crate::cli::container_text::{done, state, warn_if_excluded};
@@ -282,7 +281,7 @@ pub async fn remove(api: &ApiClient, args: &RmArgs, out: Out) -> Result<(), CliE
 async fn check_volumes_stay(api: &ApiClient, containers: &[ContainerView]) -> Result<(), CliError> {
     /// The newest rules of the first release that keeps them.
     const KEEPING_RULES: u16 = 6;
-    for one in containers.iter().filter(|one| !one.local && one.kind == Kind::Stateful && one.project.is_none()) {
+    for one in containers.iter().filter(|one| !one.local && one.project.is_none()) {
         // A tenant's user may not list the sites.
         let sites: Vec<SiteView> = api.get(&["v1", "sites"], &[]).await.unwrap_or_default();
         let owner = sites.into_iter().find(|site| site.site == one.owner).and_then(|site| site.announced);

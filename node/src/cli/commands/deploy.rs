@@ -136,7 +136,7 @@ pub struct DeployArgs {
     /// Also join the network that all operators share [default: reach only the containers of the same operator]
     #[arg(long)]
     pub shared_network: bool,
-    /// Restart the container at each move, with its named volumes and no other state
+    /// Restart the container at each move, with its volumes and no other state
     #[arg(long, conflicts_with = "mode")]
     pub stateless: bool,
     /// How a drain may move it [default: move]

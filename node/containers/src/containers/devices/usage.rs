@@ -13,8 +13,9 @@ use oci_spec::runtime::Spec as Bundle;
 
 use crate::blocking::{QUICK, SLOW, on_thread, within};
 use crate::config::AssignedDevices;
+use crate::containers::Containers;
+use crate::containers::kept_volumes::is_lasting;
 use crate::containers::needs::NeedsBook;
-use crate::containers::{Containers, kept_name};
 use crate::disk::tree_size;
 use crate::engine::{Container, Engine};
 use crate::monitor::devices::{self, Measured};
@@ -39,7 +40,7 @@ impl<E: Engine> DeviceOps for Containers<E> {
             let found = self.expect_carried(container).await?;
             let deploy = found.spec()?.deploy;
             let kept =
-                found.volumes.iter().filter(|(at, _)| kept_name(&deploy, at).is_some()).map(|(_, it)| it.clone());
+                found.volumes.iter().filter(|(at, _)| is_lasting(&deploy, at)).map(|(_, it)| it.clone());
             let trees = if deploy.kind == Kind::Stateful { found.folders() } else { kept.collect() };
             on_thread(move || Ok(Bytes(trees.iter().map(|tree| tree_size(tree)).sum()))).await
         }))

@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Containers;
 use super::checkpoint_dir::JSON_MAX;
-use super::kept_volumes::kept_name;
+use super::kept_volumes::{is_lasting, kept_name};
 use crate::disk::{read_at_most, read_json, write_json, write_json_synced};
 use crate::engine::{Container, Engine};
 use crate::migration::file_sync::SyncRoot;
@@ -39,6 +39,9 @@ pub struct FilePlan {
     /// None unless it was offered asleep, so that its checkpoint moves as a further tree.
     #[serde(default)]
     pub sleep: Option<SleepPlan>,
+    /// Whether a stateless container outside a project takes its volumes without a name along. Release 0.4.0 expects none.
+    #[serde(default)]
+    pub has_unnamed_volumes: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -125,12 +128,13 @@ impl<E: Engine> Containers<E> {
         let deploy = found.spec()?.deploy;
         let (container, is_stateless) = (deploy.container, deploy.kind == Kind::Stateless);
         let mut volumes = self.carried(container, found.clone())?.volumes;
-        volumes.retain(|(at, _)| !is_stateless || kept_name(&deploy, at).is_some());
         let plan = FilePlan::read(dir)?;
+        let has_unnamed = plan.is_some_and(|plan| plan.has_unnamed_volumes);
+        volumes.retain(|(at, _)| !is_stateless || kept_name(&deploy, at).is_some() || has_unnamed && is_lasting(&deploy, at));
         if found.state != crate::State::Prepared {
             self.check_sleeps_as_offered(container, plan.and_then(|plan| plan.sleep), dir).await?;
         }
-        let Some(FilePlan { is_stopped, has_layer, sleep }) = plan else {
+        let Some(FilePlan { is_stopped, has_layer, sleep, .. }) = plan else {
             if let Some((at, _)) = volumes.first().filter(|_| is_stateless) {
                 return Err(volume_stays(deploy.volume_named_at(at).unwrap_or(at)).into());
             }

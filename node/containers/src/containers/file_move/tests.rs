@@ -5,7 +5,7 @@ use crate::State;
 use crate::containers::testing::{Idle, containers};
 use crate::spec::tests::spec;
 
-const STOPPED: FilePlan = FilePlan { sleep: None, is_stopped: true, has_layer: false };
+const STOPPED: FilePlan = FilePlan { sleep: None, is_stopped: true, has_layer: false, has_unnamed_volumes: true };
 
 /// A site with a stateless container that has a volume at `/d`.
 fn site(root: &Path, state: State, adjust: fn(&mut Deploy)) -> Containers<Idle> {
@@ -23,7 +23,7 @@ fn named(deploy: &mut Deploy) {
 }
 
 #[tokio::test]
-async fn without_a_plan_only_a_volume_that_a_removal_would_delete_is_left_behind() {
+async fn without_a_plan_a_named_volume_or_a_services_prevents_the_move() {
     let root = tempfile::tempdir().unwrap();
     let of_service: fn(&mut Deploy) = |deploy| deploy.options.volume_prefix = Some("shop-db".into());
     for (adjust, volume) in [(of_service, "volume /d"), (named, "volume data")] {
@@ -49,7 +49,8 @@ async fn a_container_that_was_offered_as_stopped_and_runs_is_left_alone() {
 async fn files_are_complete_only_when_whole_and_then_outlast_the_checkpoint() {
     let (root, container) = (tempfile::tempdir().unwrap(), spec().deploy.container);
     let [from, to, frozen] = ["from", "to", "frozen"].map(|name| root.path().join(name));
-    let (source, target) = (site(&from, State::Ended { code: 3 }, named), site(&to, State::Prepared, named));
+    // The volume has no name.
+    let (source, target) = (site(&from, State::Ended { code: 3 }, |_| ()), site(&to, State::Prepared, |_| ()));
     fs::write(from.join("d/file"), "written").unwrap();
     STOPPED.write(root.path()).unwrap();
     for side in [&source, &target] {
