@@ -307,6 +307,31 @@ fn a_tenant_fetches_the_files_that_a_takeover_has_set_aside_and_no_other_tenant_
 }
 
 #[test]
+fn a_takeover_has_the_last_writes_of_a_container_that_a_full_disk_has_paused() -> Result<()> {
+    let settings = Settings::usual().with("api_listen", "127.0.0.1:4180");
+    let mesh = Mesh::joined_in_lab(&["--disk", "1G"], &vec![settings; 3])?;
+    let (owner, away) = (mesh.node(1), mesh.node(2));
+    owner.say(&["load", &make_image(owner, "tools", 0)?])?;
+    let staff = User::of(None, &mesh, owner)?;
+    staff.deploy("db", "tools")?;
+    owner.say(&["update", "db", "--on-site-loss", "resume", "--checkpoint-every", "1h"])?;
+    let standby = mesh.until("the standby has a copy", LONG, |mesh| {
+        let protection = away.line("db")?["protection"].take();
+        ensure!(protection["protected"] == true, "{protection}");
+        mesh.named(protection["standby_name"].as_str().unwrap_or_default()).cloned()
+    })?;
+    staff.exec("db", "echo rows >/data/table")?;
+    // Another file takes most of the disk, so that the container's files fit at the standby.
+    let fill = "fallocate -l $(($(df --output=avail -m . | tail -1) - 64))M filler";
+    owner.site().shell(&format!("cd {}; {fill}", owner.data()))?;
+    is_paused(&staff, "db")?;
+    owner.interrupt()?;
+    mesh.taken_over(&standby, "db")?;
+    ensure!(standby.say(&["exec", "db", "cat", "/data/table"])?.trim() == "rows");
+    Ok(())
+}
+
+#[test]
 fn uploads_and_images_that_arrive_by_handoff_count() -> Result<()> {
     let mesh = limited_mesh()?;
     for (tenant, home, away) in [("acme", mesh.node(1), mesh.node(2)), ("other", mesh.node(2), mesh.node(1))] {

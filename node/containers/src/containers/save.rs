@@ -409,11 +409,11 @@ impl<E: Engine> SaveJob<E> {
         }
     }
 
-    /// The right to freeze. One container or group of a site is frozen for a checkpoint at a time.
-    fn turn(&self) -> Result<tokio::sync::MutexGuard<'_, ()>, ErrorKind> {
-        let turn = self.fences.pausing.blocking_lock();
-        let is_paused = self.members.iter().any(|member| self.fences.is_paused(member.container));
-        if is_paused { Err(ErrorKind::NoLease) } else { Ok(turn) }
+    /// The right to freeze. A site freezes one container or group at a time. A pause for a full disk prevents only a dump.
+    fn turn(&self, with_memory: bool) -> Result<tokio::sync::MutexGuard<'_, ()>, ErrorKind> {
+        let (turn, fences) = (self.fences.pausing.blocking_lock(), &self.fences);
+        let prevents = |id: ContainerId| fences.is_paused(id) && (with_memory || !fences.lacks_room(id));
+        if self.members.iter().any(|member| prevents(member.container)) { Err(ErrorKind::NoLease) } else { Ok(turn) }
     }
 
     /// Makes new exec sessions wait until the result is dropped. runc refuses to start one in a paused container.
@@ -423,8 +423,9 @@ impl<E: Engine> SaveJob<E> {
 
     fn capture_files(&self, saver: &mut SaverState) -> Result<Captured, ErrorKind> {
         let _paused = self.pause_sessions();
-        let (_turn, running, tokio) = (self.turn()?, self.running(), Handle::current());
+        let (_turn, mut running, tokio) = (self.turn(false)?, self.running(), Handle::current());
         let Self { engine, fences, .. } = self;
+        running.retain(|(one, _)| !fences.is_paused(one.container));
         saver.sender.defer();
         let began = Instant::now();
         let paused =
@@ -469,7 +470,7 @@ impl<E: Engine> SaveJob<E> {
             checked.iter().map(|one| may_idle.then(|| Surroundings::of(one.init.pid))?).collect();
         let sessions: Vec<_> = self.members.iter().map(|one| self.sessions.watch(one.container)).collect();
 
-        let (_turn, criu) = (self.turn()?, &self.config.criu);
+        let (_turn, criu) = (self.turn(true)?, &self.config.criu);
         let dumps = side_by_side(checked.iter_mut().collect(), |one| {
             let dump = dump_of(&one.bundle, one.init, one.member.dir.join(IMAGES), one.member.dir.join(WORK))?;
             one.external.clone_from(&dump.external);

@@ -261,15 +261,15 @@ pub fn decide(request: Request, activity: Activity, is_own: bool) -> Decision {
             | Access | Draft | ReportPod | HealthCheck | TendJob | TendPod | JudgeExit | JudgeTrial | CopyToStandby
             | TrackPages | TendVolume | AutoStart | RecordExit => Go,
         },
-        // A paused container can neither be dumped nor run a command, and must not count as unhealthy or idle.
+        // A paused container can neither be dumped nor run a command, and must not count as unhealthy or idle. Its files can be read.
         Activity::Paused => match request {
             Update | StartFirst | Migrate | Sleep | BackUp | Restore | ShutdownSleep => Refuse,
             Exec => own(Refuse),
-            Offer | IdleSleep | Readdress | JudgeTrial | FleetUpdate | CopyToStandby | TrackPages => Wait,
+            Offer | IdleSleep | Readdress | JudgeTrial | FleetUpdate | TrackPages => Wait,
             HealthCheck | TendPod => own(Wait),
             Start | Stop | Remove | ForceRemove | Wake | CopyFiles | WriteFiles | Protect | Join | TerminatePod
             | MoveStopped | Thaw | KeepAwake | PolicyStart | JobRun | Revive | Reconcile | Access | Draft
-            | ReportPod | TendJob | JudgeExit | TendVolume | AutoStart | RecordExit => Go,
+            | ReportPod | TendJob | JudgeExit | CopyToStandby | TendVolume | AutoStart | RecordExit => Go,
         },
         Activity::Stopped => match request {
             PolicyStart | JobRun | Revive | JudgeTrial | AutoStart => own(Refuse),

@@ -46,6 +46,10 @@ impl DiskKeeper {
         }
     }
 
+    pub fn is_paused(&self, container: &ContainerId) -> bool {
+        self.shared().paused.contains_key(container)
+    }
+
     fn claim_paused(&self, container: ContainerId) {
         let claim = self.parts.claims.impose(container, Activity::Paused, None);
         self.shared().paused.insert(container, claim);
@@ -53,7 +57,7 @@ impl DiskKeeper {
 
     /// Resumes a paused container at a user's request, so that it can delete files. Returns whether it was paused.
     pub async fn resume_if_paused(&self, container: ContainerId) -> Result<bool, ApiProblem> {
-        if !self.shared().paused.contains_key(&container) {
+        if !self.is_paused(&container) {
             return Ok(false);
         }
         // Each run may take another slice of the ledger's reserve.
@@ -83,7 +87,7 @@ impl DiskKeeper {
         for files in &paused {
             if has_room || files.init.is_none() {
                 self.resume(files.container).await?;
-            } else if !self.shared().paused.contains_key(&files.container) {
+            } else if !self.is_paused(&files.container) {
                 self.claim_paused(files.container);
                 self.shared().is_drawn = true;
             }

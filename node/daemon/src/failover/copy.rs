@@ -228,12 +228,16 @@ impl Protector {
         let dir = self.context.config.run_dir.join(HANDOFFS).join(format!("saving-{}", order.container));
         let save =
             |with_memory| self.context.runtime.save(order.container, session.saver.clone(), dir.clone(), with_memory);
-        let with_memory = order.recovery == Recovery::Resume;
+        // CRIU cannot dump a paused container. Its files have writes that the last checkpoint with memory lacks.
+        let (resumes, is_paused) =
+            (order.recovery == Recovery::Resume, members.iter().any(|id| self.context.disk.is_paused(id)));
+        let with_memory = resumes && !is_paused;
         let error = match save(with_memory).await {
             Ok(saved) => {
                 let content = if with_memory { Content::Memory } else { Content::Files };
                 session.failures = 0;
-                return self.commit(session, order, content, Some(saved), None).await;
+                let fault = (resumes && is_paused).then(|| "it is paused, because its site's disk is full".to_owned());
+                return self.commit(session, order, content, Some(saved), fault).await;
             }
             Err(error) if is_stream_error(&error) => return Err(io::Error::other(error.cause.to_string())),
             Err(error) => error,
