@@ -63,8 +63,15 @@ pub struct Books {
     pub layers: BTreeMap<ContainerId, PathBuf>,
     /// The account of each guest in the engine, which may outlast its entry in the ledger.
     pub guests: BTreeMap<ContainerId, Account>,
-    /// The containers that the mesh had when this site first got a limit by default. None in the file of 0.4.0.
-    pub exempt: Option<BTreeSet<ContainerId>>,
+    /// Whether the site limited its guests before the limit was a default. None in the file of 0.4.0.
+    pub had_limit: Option<bool>,
+}
+
+impl Books {
+    /// Decides once whether the site had a limit. It then had the setting, and 0.4.0 kept accounts only with a limit.
+    pub fn note_former_limit(&mut self, is_chosen: bool) -> bool {
+        *self.had_limit.get_or_insert(is_chosen || !self.accounts.is_empty())
+    }
 }
 
 /// An account's disk use at this site.
@@ -147,6 +154,16 @@ mod tests {
         let of = |site, tenant| Account::of(&home(site, tenant), site == 1);
         assert_eq!((of(1, None), of(1, Some("acme"))), (None, Some(Account::tenant("acme"))));
         assert!(of(2, None).is_some() && of(2, None) == of(2, Some("acme")));
+    }
+
+    #[test]
+    fn only_the_accounts_of_the_last_release_show_that_the_site_had_a_limit() {
+        let read = |json: &str| serde_json::from_str::<Books>(json).unwrap();
+        assert!(read(r#"{"accounts":{"tenant acme":{}},"stopped":{}}"#).note_former_limit(false));
+        let mut books = read(r#"{"accounts":{},"stopped":{}}"#);
+        assert!(!books.note_former_limit(false));
+        books.accounts.insert(Account::tenant("acme"), Balance::default());
+        assert!(!read(&serde_json::to_string(&books).unwrap()).note_former_limit(false));
     }
 
     #[test]

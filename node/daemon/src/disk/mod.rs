@@ -49,6 +49,7 @@ use tracing::warn;
 
 use super::metrics::Metrics;
 use crate::activity::{Claim, Claims};
+use crate::admission::Inherited;
 use crate::keeper::Keepers;
 
 const LIMIT_REMEDY: &str = "delete files in its containers, or use `godwit rm`, `godwit volume rm` and `godwit rmi`; the site's \
@@ -68,6 +69,7 @@ pub struct DiskParts {
     pub notices: broadcast::Sender<Notice>,
     pub metrics: Metrics,
     pub keepers: Keepers,
+    pub inherited: Inherited,
     pub reserve: Reserve,
     pub retention: Arc<godwit_retention::Retention>,
     /// Whether a home counts as one of this site's operator; none while the site starts or stops.
@@ -80,8 +82,8 @@ pub struct DiskKeeper {
     data_dir: PathBuf,
     /// The limit of each account in bytes; zero is none.
     limit: u64,
-    /// Whether the operator has set the limit, which then exempts nobody.
-    is_limit_chosen: bool,
+    /// Whether the limit is only the default that an upgrade has brought, and so must stop no guest from before it.
+    exempts_inherited: bool,
     reserve_bytes: u64,
     collector: Collector,
     pub set_aside: SetAside,
@@ -138,20 +140,16 @@ impl DiskKeeper {
         let path = config.data_dir.join(DISK_ACCOUNTS);
         let books = json::read(&path).unwrap_or_else(|error| {
             warn!(%error, "cannot read {}: guests' earlier images no longer count for their limit", path.display());
-            Some(Books { exempt: Some(BTreeSet::new()), ..Books::default() })
+            Some(Books { had_limit: Some(true), ..Books::default() })
         });
         let mut books: Books = books.unwrap_or_default();
         let saved = Mutex::new(serde_json::to_vec(&books).unwrap_or_default());
-        // An upgrade must stop no guest. A site that had a limit before has the setting, or accounts.
-        let had_limit = config.is_guest_disk_chosen || !books.accounts.is_empty();
-        books.exempt.get_or_insert_with(|| {
-            parts.ledger.borrow().containers().filter(|_| !had_limit).map(|(container, _)| *container).collect()
-        });
+        let had_limit = books.note_former_limit(config.is_guest_disk_chosen);
         let keeper = Arc::new(Self {
             parts,
             data_dir: config.data_dir.clone(),
             limit: config.guest_disk,
-            is_limit_chosen: config.is_guest_disk_chosen,
+            exempts_inherited: !had_limit && !config.is_guest_disk_chosen,
             reserve_bytes: config.ledger_reserve,
             collector: Collector::new(config),
             set_aside: SetAside::open(&config.data_dir),
@@ -221,7 +219,7 @@ impl DiskKeeper {
     }
 
     fn is_exempt(&self, container: &ContainerId) -> bool {
-        !self.is_limit_chosen && self.shared().books.exempt.as_ref().is_some_and(|all| all.contains(container))
+        self.exempts_inherited && self.parts.inherited.has(container)
     }
 
     /// Names the guests at this site that have no limit.
