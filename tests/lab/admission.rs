@@ -165,6 +165,16 @@ fn a_tenant_runs_public_images_and_none_that_needs_the_operators_login() -> Resu
             found.refused(&command, acme(&command), "`shared_images`");
         }
     }
+    // An image has no name after a move. Docker does not fetch it again, so only its container's repository can vouch for it.
+    mesh.moves_and_settles("public-s2", "s2", "s1")?;
+    home.site().shell(
+        "docker save $(docker inspect -f '{{.Image}}' $(docker ps -qf name=public-s2)) >/tmp/moved.tar
+        for name in other app; do skopeo copy docker-archive:/tmp/moved.tar docker://localhost:5001/$name:moved; done",
+    )?;
+    for attempt in ["another repository", "the name that its pull has left"] {
+        found.refused(attempt, acme("deploy --memory 64m localhost:5001/other:moved"), "`shared_images`");
+    }
+    acme("deploy --memory 64m localhost:5001/app:moved")?;
     // A container that an admin has deployed for the tenant keeps its image, and moves with it.
     home.say(&words(&format!("deploy --name given --tenant acme --memory 64m {PRIVATE}")))?;
     acme("update given -e A=b")?;

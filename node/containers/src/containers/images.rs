@@ -1,5 +1,6 @@
 //! Finds and brings images through the [`ImageBook`], and has unneeded ones collected before an operation fails for disk space.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use futures::TryFutureExt;
@@ -132,7 +133,13 @@ impl<E: Engine> Containers<E> {
         F: Future<Output = Result<T, ErrorKind>>,
     {
         let (book, _hold) = (&self.image_book, self.image_book.hold_arrivals());
+        let held = book.held();
         let (mut present, mut named) = (self.engine.images().await?, self.engine.named_images().await?);
+        if arrival == Arrival::Pulled {
+            let all: BTreeSet<_> = present.iter().map(|known| known.image).collect();
+            let with_name: BTreeSet<_> = named.iter().map(|known| known.image).collect();
+            book.note_nameless(&all, &with_name, &held).await;
+        }
         let mut brought = self.with_room(&bring).await?;
         if !self.touch_image(image_of(&brought)).await? {
             // The engine had it, and a collection has removed it before its id was known.

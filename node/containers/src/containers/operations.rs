@@ -182,7 +182,9 @@ impl<E: Engine> ImageOps for Containers<E> {
     }
 
     fn is_public(&self, reference: String, image: ImageId) -> Answer<'_, bool> {
-        Box::pin(within("ask a registry", None, QUICK, async move { self.engine.is_public(&reference, image).await }))
+        Box::pin(within("ask a registry", None, QUICK, async move {
+            Ok(self.image_book.may_be_from(image, &reference) && self.engine.is_public(&reference, image).await?)
+        }))
     }
 
     fn image_has_volumes(&self, image: ImageId) -> Answer<'_, bool> {

@@ -14,15 +14,21 @@ use futures::future::BoxFuture;
 use godwit_options::clock::now;
 use godwit_protocol::{ImageId, Millis, Time};
 use parking_lot::{Mutex, MutexGuard};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
+use super::{full_name, repository};
+use crate::ErrorKind;
 use crate::blocking::on_thread;
 use crate::disk::{read_json, write_json_synced};
 
 /// The book's file in the runtime's state directory.
 const FILE: &str = "image-book.json";
+
+/// The file beside it that lists the images which have been here without a name.
+const NAMELESS: &str = "nameless-images.json";
 
 /// The time for which a checked deployment can rely on an image that it names by its id.
 pub const RESERVATION: Millis = Millis(3_600_000);
@@ -84,6 +90,9 @@ struct Inner {
     /// Its lock admits one writer at a time.
     file: Mutex<Option<PathBuf>>,
     images: Mutex<BTreeMap<ImageId, BroughtImage>>,
+    /// The images that have been here without a name, the host's included. Docker gives such an image the name of any pull whose
+    /// registry states its id, so its names do not show where it is from.
+    nameless: Mutex<BTreeSet<ImageId>>,
     uses: Mutex<Uses>,
     collect: OnceLock<Box<Collect>>,
 }
@@ -114,8 +123,13 @@ impl ImageBook {
             warn!(%cause, "cannot read which images godwit has brought: the present ones are not collected");
             None
         });
+        let nameless = read_json(&state.join(NAMELESS)).unwrap_or_else(|cause| {
+            warn!(%cause, "cannot read which images have had no name");
+            None
+        });
+        let nameless = Mutex::new(nameless.unwrap_or_default());
         let (file, images) = (Mutex::new(Some(file)), Mutex::new(images.unwrap_or_default()));
-        Self(Arc::new(Inner { file, images, ..Inner::default() }))
+        Self(Arc::new(Inner { file, images, nameless, ..Inner::default() }))
     }
 
     pub fn images(&self) -> MutexGuard<'_, BTreeMap<ImageId, BroughtImage>> {
@@ -124,6 +138,9 @@ impl ImageBook {
 
     /// Records an image's arrival with the names that it has got.
     pub fn note(&self, image: ImageId, arrival: Arrival, names: Vec<String>) {
+        if arrival == Arrival::Received {
+            self.0.nameless.lock().insert(image);
+        }
         let mut images = self.images();
         let brought = images.entry(image).or_default();
         brought.names.extend(names);
@@ -131,7 +148,34 @@ impl ImageBook {
         (brought.arrival, brought.last_used) = (brought.arrival.max(arrival), now());
     }
 
-    /// Records that a container has the image now.
+    /// Records which of the engine's images have no name, and forgets those that are gone. Precedes each pull. `held` is
+    /// [`Self::held`] from before the listing, which misses an image that is being loaded.
+    pub async fn note_nameless(
+        &self,
+        present: &BTreeSet<ImageId>,
+        named: &BTreeSet<ImageId>,
+        held: &BTreeSet<ImageId>,
+    ) {
+        {
+            let mut nameless = self.0.nameless.lock();
+            let held_since = self.held();
+            nameless.retain(|image| [present, held, &held_since].iter().any(|all| all.contains(image)));
+            nameless.extend(present.difference(named));
+        }
+        self.save().await;
+    }
+
+    pub fn was_nameless(&self, image: ImageId) -> bool {
+        self.0.nameless.lock().contains(&image)
+    }
+
+    /// Whether an image may be from a reference's repository. One that was nameless is from that which its last container named.
+    pub fn may_be_from(&self, image: ImageId, reference: &str) -> bool {
+        let used = self.images().get(&image).and_then(|brought| brought.reference.as_deref().map(full_name));
+        !self.was_nameless(image) || used.is_some_and(|used| repository(&used) == repository(&full_name(reference)))
+    }
+
+    /// Records that a container, a standby's copy or a fleet has the image now.
     pub fn note_use(&self, image: ImageId, reference: &str) {
         if let Some(brought) = self.images().get_mut(&image) {
             (brought.reference, brought.last_used) = (Some(reference.to_owned()), now());
@@ -149,9 +193,10 @@ impl ImageBook {
         let book = self.clone();
         let write = move || {
             let file = book.0.file.lock();
+            let Some(file) = file.as_ref() else { return Ok(()) };
             let images = book.images().clone();
-            let is_saved = |file: &Path| read_json(file).ok().flatten().as_ref() == Some(&images);
-            file.as_ref().filter(|file| !is_saved(file)).map_or(Ok(()), |file| write_json_synced(file, &images))
+            let nameless = book.0.nameless.lock().clone();
+            write_if_changed(&file.with_file_name(NAMELESS), &nameless).and(write_if_changed(file, &images))
         };
         if let Err(cause) = on_thread(write).await {
             warn!(%cause, "cannot save which images godwit has brought");
@@ -212,6 +257,10 @@ impl ImageBook {
     }
 }
 
+fn write_if_changed<T: Serialize + DeserializeOwned + PartialEq>(file: &Path, value: &T) -> Result<(), ErrorKind> {
+    if read_json::<T>(file).ok().flatten().as_ref() == Some(value) { Ok(()) } else { write_json_synced(file, value) }
+}
+
 impl std::fmt::Debug for ImageBook {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("ImageBook")
@@ -268,6 +317,24 @@ mod tests {
         book.touch(B).await;
         drop(removal);
         assert!(poll!(lookup).is_ready());
+    }
+
+    #[tokio::test]
+    async fn a_name_from_a_pull_does_not_show_where_a_nameless_image_is_from() {
+        let (state, both, none) = (tempfile::tempdir().unwrap(), BTreeSet::from([A, B]), BTreeSet::new());
+        let book = ImageBook::open(state.path());
+        // A is a build of the host's owner, and B arrives by a move during the pull.
+        book.note_nameless(&[A].into(), &none, &none).await;
+        book.note(B, Arrival::Received, Vec::new());
+        book.note_use(B, "docker.io/library/redis:7");
+        book.note(B, Arrival::Pulled, vec!["example.org/redis:7".to_owned()]);
+        book.note_nameless(&both, &both, &none).await;
+
+        let book = ImageBook::open(state.path());
+        assert!(!book.may_be_from(A, "example.org/redis:7") && !book.may_be_from(B, "example.org/redis:7"));
+        assert!(book.may_be_from(B, "redis"));
+        book.note_nameless(&[B].into(), &[B].into(), &none).await;
+        assert!(book.may_be_from(A, "example.org/redis:7"), "a pull of an absent image shows where it is from");
     }
 
     #[tokio::test]

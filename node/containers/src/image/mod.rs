@@ -93,6 +93,12 @@ pub fn full_name(name: &str) -> String {
     if tagged { name.to_owned() } else { format!("{name}:latest") }
 }
 
+/// A reference without its tag or digest.
+pub(crate) fn repository(reference: &str) -> &str {
+    let name = reference.split_once('@').map_or(reference, |(name, _)| name);
+    name.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')).map_or(name, |(name, _)| name)
+}
+
 /// What was packed, if it was: layers are compressed in archives that come from registries, or from containerd's store.
 ///
 /// # Errors

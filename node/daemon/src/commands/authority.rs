@@ -189,6 +189,7 @@ impl<'a> Authority<'a> {
             Operation::Images(tenant, _) | Operation::RestoreBackup(tenant, _) => tenant.as_ref(),
             Operation::Deploy { deploy, .. } | Operation::Admit(deploy) => deploy.tenant.as_ref(),
             Operation::CopyKept(of, ..) => of.tenant.as_ref(),
+            Operation::Resolve(_) => command.tenant.as_ref(),
             _ => None,
         };
         if command.tenant.is_some() && command.tenant.as_ref() != tenant {

@@ -136,7 +136,7 @@ impl Commands {
             Operation::DrainBy(deadline) => self.answer_drain(self.lifecycle.drain_by(deadline).await),
             Operation::DrainReport => self.answer(self.lifecycle.drain_report().await),
             Operation::Usage(container) => self.answer(Ok(self.reads.usage.container(&container))),
-            Operation::Resolve(image) => self.answer(self.context.disk.pull_for_check(image.to_string()).await),
+            Operation::Resolve(image) => self.answer(self.resolve_here(image.as_str(), principal.is_tenant()).await),
             Operation::Images(tenant, action) => {
                 let (tenant, is_local) = (tenant.as_ref().map(|name| name.as_str()), sender == self.context.me);
                 self.answer(StoredImages { context: &self.context, tenant, is_local }.act(action).await)

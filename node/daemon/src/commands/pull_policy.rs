@@ -13,7 +13,7 @@ use godwit_protocol::ImageId;
 
 use super::Commands;
 use crate::admission::Way;
-use crate::disk::GuestDisk;
+use crate::disk::{Account, GuestDisk};
 use crate::images::is_tenants_own;
 use crate::problem::engine;
 
@@ -60,6 +60,20 @@ impl Commands {
             self.context.guest_images.obtain_public(deploy.image.as_str(), disk).await?;
         }
         Ok(())
+    }
+
+    /// Finds or pulls an image for another site's check, or for its search for this architecture's variant.
+    pub(super) async fn resolve_here(&self, reference: &str, is_tenants: bool) -> Result<ImageId, ApiProblem> {
+        let (context, name) = (&self.context, reference.to_owned());
+        if !is_tenants || !self.must_be_public(reference) {
+            return context.disk.pull_for_check(name).await;
+        }
+        let disk = context.disk.guest(Account::unused_pulls());
+        context.guest_images.obtain_public(reference, disk.as_ref()).await?;
+        let found = context.runtime.image_named(name).await.map_err(engine)?;
+        found.filter(|image| context.guest_images.is_known_public(*image)).ok_or_else(|| {
+            ApiProblem::new(Kind::Conflict, format!("the image {reference} has changed meanwhile")).remedy("try again")
+        })
     }
 
     /// Fails if a deployment forbids a pull, and this site lacks its image. An id is never pulled.

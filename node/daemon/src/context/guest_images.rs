@@ -99,7 +99,7 @@ impl GuestImages {
             let named = self.runtime.named_images().await.map_err(engine)?;
             let image = self.pull_anonymously(reference, disk).await?;
             // Docker takes a registry's word for an id that it has, so such a pull proves nothing.
-            if named.iter().any(|other| other.image == image) {
+            if named.iter().any(|other| other.image == image) || self.runtime.image_book.was_nameless(image) {
                 return self.check_present(reference).await.map(drop);
             }
             self.note(Finding::Public(image)).await;
@@ -160,7 +160,10 @@ impl OwedProof {
         } else if !images.must_be_public(reference) {
             // The caller pulls an absent one, and compares its id.
             !is_present || images.runtime.image_named(reference.to_owned()).await.map_err(engine)? == Some(variant.id)
-        } else if !is_present && images.pull_anonymously(reference, disk).await? == variant.id {
+        } else if !is_present
+            && images.pull_anonymously(reference, disk).await? == variant.id
+            && !images.runtime.image_book.was_nameless(variant.id)
+        {
             // Only a pull of an absent image proves that it is public: Docker takes a registry's word for an id that it has.
             images.note(Finding::Public(variant.id)).await;
             true

@@ -197,6 +197,10 @@ impl Protector {
                 let transfer = self.images.transfer(image_nonce(nonce, request));
                 transfer.receive(held.image, owner, owed.as_ref()).await.map_err(io::Error::other)?;
             }
+            let member = state.group_members(&container).get(usize::from(request - IMAGE_WANTED)).copied();
+            if let Some(known) = member.and_then(|id| state.container(&id)) {
+                self.context.runtime.image_book.note_use(held.image, known.register.image.reference.as_str());
+            }
             // Export the image before `READY` starts the owner's timeout. On failure, the readiness check retries and reports it.
             drop(self.hold_image(held).await);
         }

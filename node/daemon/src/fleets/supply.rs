@@ -164,6 +164,7 @@ impl Commands {
             .fleet_image(fleet, revision, &spec, &way)
             .await
             .map_err(Setback::of("the site cannot get the image"))?;
+        self.context.runtime.image_book.note_use(image, revision.release.image.reference.as_str());
         self.fleets.prepared.lock().insert(revision.release.digest, image);
         Ok((spec, way, image))
     }

@@ -160,7 +160,9 @@ impl Lifecycle {
             || core.ledger.state().rules() >= FILE_RULES && deploy.options.pod.is_none() && !allowed.pinned;
         let may_pull = !deploy.options.labels.contains_key(godwit_options::NEVER_PULL);
         // A tenant's uploaded image has a site-local name, so the search finds no variants of it.
-        let search = VariantSearch::new(core, &self.remote).filter(|_| may_cross && may_pull && home.is_some());
+        let tenant =
+            deploy.tenant.as_ref().filter(|_| core.context.admission().is_tenants(way)).map(ToString::to_string);
+        let search = VariantSearch::new(core, &self.remote, tenant).filter(|_| may_cross && may_pull && home.is_some());
         let isolation = home.map(|_| (tenants::note(core.ledger.state(), address, &attributes), core.tenants.clone()));
         let chosen = address::ChosenAddress::new(address);
         Ok(Plan { deploy, name, wanted, admitted, profile, protection, attributes, search, isolation, chosen })

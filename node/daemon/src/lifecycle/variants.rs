@@ -29,13 +29,16 @@ type Architecture = Text<16>;
 pub(super) struct VariantSearch {
     context: Arc<SiteContext>,
     remote: Arc<Remote>,
+    /// The other sites use no login for a caller that has a tenant.
+    caller: Caller,
     own: Architecture,
     others: BTreeMap<Architecture, Vec<SiteId>>,
 }
 
 impl VariantSearch {
-    /// Prepares a search; `None` if no site of another architecture answers and accepts containers.
-    pub fn new(core: &LoopCore, remote: &Arc<Remote>) -> Option<Self> {
+    /// Prepares a search; `None` if no site of another architecture answers and accepts containers. `tenant` is that of the user
+    /// who has named the image.
+    pub fn new(core: &LoopCore, remote: &Arc<Remote>, tenant: Option<String>) -> Option<Self> {
         let own = core.site.platform().architecture.clone();
         let mut others: BTreeMap<Architecture, Vec<SiteId>> = BTreeMap::new();
         for (site, capacity) in
@@ -48,6 +51,7 @@ impl VariantSearch {
         (!others.is_empty()).then(|| Self {
             context: Arc::clone(&core.context),
             remote: Arc::clone(remote),
+            caller: Caller { tenant, ..Caller::local() },
             own,
             others,
         })
@@ -73,7 +77,7 @@ impl VariantSearch {
 
     async fn ask(&self, sites: &[SiteId], reference: &Text<255>) -> Option<ImageId> {
         for site in sites.iter().take(ASKED_MAX) {
-            match self.remote.ask(Target::Site(*site), &Caller::local(), Operation::Resolve(reference.clone())).await {
+            match self.remote.ask(Target::Site(*site), &self.caller, Operation::Resolve(reference.clone())).await {
                 Ok(image) => return Some(image),
                 Err(problem) => {
                     info!(site = self.context.name_of(site), %reference, %problem, "no image for its architecture")

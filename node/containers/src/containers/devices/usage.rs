@@ -39,8 +39,7 @@ impl<E: Engine> DeviceOps for Containers<E> {
         Box::pin(within("measure", Some(container), SLOW, async move {
             let found = self.expect_carried(container).await?;
             let deploy = found.spec()?.deploy;
-            let kept =
-                found.volumes.iter().filter(|(at, _)| is_lasting(&deploy, at)).map(|(_, it)| it.clone());
+            let kept = found.volumes.iter().filter(|(at, _)| is_lasting(&deploy, at)).map(|(_, it)| it.clone());
             let trees = if deploy.kind == Kind::Stateful { found.folders() } else { kept.collect() };
             on_thread(move || Ok(Bytes(trees.iter().map(|tree| tree_size(tree)).sum()))).await
         }))

@@ -130,7 +130,9 @@ impl<E: Engine> Containers<E> {
         let mut volumes = self.carried(container, found.clone())?.volumes;
         let plan = FilePlan::read(dir)?;
         let has_unnamed = plan.is_some_and(|plan| plan.has_unnamed_volumes);
-        volumes.retain(|(at, _)| !is_stateless || kept_name(&deploy, at).is_some() || has_unnamed && is_lasting(&deploy, at));
+        volumes.retain(|(at, _)| {
+            !is_stateless || kept_name(&deploy, at).is_some() || has_unnamed && is_lasting(&deploy, at)
+        });
         if found.state != crate::State::Prepared {
             self.check_sleeps_as_offered(container, plan.and_then(|plan| plan.sleep), dir).await?;
         }

@@ -22,6 +22,7 @@ use super::store::{blob, manifest_of};
 use super::{DockerRuntime, Store};
 use crate::blocking::on_thread;
 use crate::disk::{free_bytes, read_json, tree_size};
+use crate::image::repository;
 use crate::{ErrorKind, Layered, NamedImage, image};
 
 /// Beside an image's own size, for its configuration and its archives' headers.
@@ -37,12 +38,6 @@ pub(super) struct InspectedImage {
     /// Its references by digest, in the registries from which it was pulled or to which it was pushed.
     digests: Vec<String>,
     size: u64,
-}
-
-/// A reference without its tag or digest.
-fn repository(reference: &str) -> &str {
-    let name = reference.split_once('@').map_or(reference, |(name, _)| name);
-    name.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')).map_or(name, |(name, _)| name)
 }
 
 impl DockerRuntime {
