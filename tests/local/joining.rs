@@ -136,7 +136,8 @@ fn one_operator_changes_the_mesh_with_one_command_and_sites_join_after_the_found
         Ok(())
     })?;
 
-    run(founder.godwit()?.args(["--config", &founder.config(), "leave"])).map_err(|why| mesh.explained(why))?;
+    let leave = ["--config", &founder.config(), "leave", "--key-copied"];
+    run(founder.godwit()?.args(leave)).map_err(|why| mesh.explained(why))?;
     mesh.nodes.remove(0);
     ensure!(founder.status().is_err(), "the founder still runs");
 
@@ -309,6 +310,29 @@ fn an_interrupted_leave_withdraws_its_proposal_and_ends_only_its_own_drain() -> 
         ensure!(site.ask::<Vec<Value>>(&["member", "pending"])?.is_empty(), "the removal is still proposed");
         site.say(&["drain", "--off"])?;
     }
+    Ok(())
+}
+
+#[test]
+fn a_site_does_not_leave_with_the_operator_key_the_last_archive_or_set_aside_data() -> Result<()> {
+    let mesh = joined(&artifacts::scratch("last-copies")?, 2)?;
+    let founder = mesh.node(1);
+    mesh.until("the founder is the only archive", LONG, |_| {
+        ensure!(founder.ask::<Value>(&["status"])?["archives"].as_array().map(Vec::len) == Some(1));
+        Ok(())
+    })?;
+    let item = Path::new(&founder.data()).join("replaced/2/ab/layer");
+    std::fs::create_dir_all(&item)?;
+    std::fs::write(item.join("rows"), "the only copy")?;
+    let refusal = |flags: &[&str]| -> Result<String> {
+        let left = run(founder.godwit()?.args(["--config", &founder.config(), "leave"]).args(flags));
+        Ok(format!("{:#}", left.err().context("it has left")?))
+    };
+    let all = refusal(&[])?;
+    ensure!(["the operator key", "the last archive", "set-aside data"].iter().all(|it| all.contains(it)), "{all}");
+    let rest = refusal(&["--key-copied"])?;
+    ensure!(!rest.contains("the operator key") && rest.contains("the last archive"), "{rest}");
+    ensure!(!founder.status()?.draining && founder.status()?.members == 2);
     Ok(())
 }
 

@@ -71,8 +71,15 @@ fn two_of_five_sites_are_destroyed_one_after_the_other_and_their_seats_pass_on()
 #[test]
 fn a_validator_that_leaves_hands_its_seat_on_and_a_site_without_a_vote_gets_none() -> Result<()> {
     let mut mesh = joined(&artifacts::scratch("seats-leave")?, &[&[], &[], &["--no-vote"]])?;
+    mesh.until("each validator knows the others as archives", LONG, |mesh| {
+        for node in &mesh.nodes[..3] {
+            ensure!(node.ask::<Value>(&["status"])?["archives"].as_array().map(Vec::len) == Some(3));
+        }
+        Ok(())
+    })?;
     let founder = mesh.nodes.remove(0);
-    run(founder.godwit()?.args(["--config", &founder.config(), "leave"])).map_err(|why| mesh.explained(why))?;
+    let leave = ["--config", &founder.config(), "leave", "--key-copied"];
+    run(founder.godwit()?.args(leave)).map_err(|why| mesh.explained(why))?;
     mesh.has_validators(1)?;
     let is_validator = |node: &Node| node.ask::<Value>(&["status"]).is_ok_and(|status| status["role"] == "validator");
     let index = mesh.nodes.iter().position(is_validator).context("no site validates")?;

@@ -4,8 +4,11 @@ use std::path::Path;
 use std::time::Duration;
 
 use clap::Args;
-use godwit_api::view::{ContainerView, MeshView, ProposalState, ProposalView, ProposedChange, SiteView, StatusView};
+use godwit_api::view::{
+    ContainerView, MeshView, ProposalState, ProposalView, ProposedChange, SetAsideList, SiteView, StatusView,
+};
 use godwit_config::storage::layout::DRAINED;
+use godwit_config::storage::operator;
 use godwit_config::{Config, DEFAULT_FILE};
 use godwit_daemon::stop_signals::StopSignals;
 use godwit_project::client::ApiClient;
@@ -30,11 +33,15 @@ Examples:
   godwit leave --timeout 1h
 
 Run it on the site itself. It keeps the keys and the ledger; `godwit teardown` then undoes the changes to the host.
+It refuses while the site has the only copy of a container, a volume, set-aside data, the ledger's history or the operator key.
 Ctrl-C keeps the site in the mesh, and ends the drain that this command began.")]
 pub struct LeaveArgs {
     /// How long to wait for the containers to move, and then for the validators' approval
     #[arg(long, default_value = "10m", value_name = "TIME", value_parser = input::span)]
     pub timeout: Millis,
+    /// Leave although this site has the operator key, because you have a copy of it
+    #[arg(long)]
+    pub key_copied: bool,
 }
 
 /// `godwit leave`.
@@ -60,6 +67,7 @@ pub async fn leave(args: &LeaveArgs, file: Option<&Path>, out: Out) -> Result<()
         return Err(stays("protected containers need validators that survive a loss".to_owned(), &remedy));
     }
     if status.role.is_some() {
+        check_last_copies(&api, &config, args).await?;
         let (api, mut interrupt) = (api.retrying(), Interrupt::listen()?);
         let left = async {
             drain(&api, wait, &mut interrupt, out).await?;
@@ -69,6 +77,8 @@ pub async fn leave(args: &LeaveArgs, file: Option<&Path>, out: Out) -> Result<()
             if let Some(kept) = interrupt.or(drained_volumes::remaining(&api, None, wait, out)).await?? {
                 return Err(stays(format!("it has the only copy of the volumes {kept}"), drained_volumes::REMEDY));
             }
+            // The site may have set files aside meanwhile, and another archive may have left.
+            interrupt.or(check_last_copies(&api, &config, args)).await??;
             remove(&api, status.site, wait, &mut interrupt, out).await
         }
         .await;
@@ -82,6 +92,31 @@ pub async fn leave(args: &LeaveArgs, file: Option<&Path>, out: Out) -> Result<()
     service::stop(file.unwrap_or(Path::new(DEFAULT_FILE)), &config).await?;
     drop(std::fs::remove_file(config.data_dir.join(DRAINED)));
     out.done(&format!("this site has left the mesh {}, and has stopped", status.mesh_name))
+}
+
+/// Refuses while the site has data that no drain moves, and that no other site is known to have. Names all of it at once.
+async fn check_last_copies(api: &ApiClient, config: &Config, args: &LeaveArgs) -> Result<(), CliError> {
+    let status: StatusView = api.get(&["v1", "status"], &[]).await?;
+    let aside: SetAsideList = api.get(&["v1", "set-aside"], &[]).await?;
+    let (key, mut found) = (operator::key_path(&config.key), Vec::new());
+    if !args.key_copied && key.try_exists().unwrap_or(true) {
+        let remedy = format!("copy {} to a site that stays, restart that site, and add `--key-copied`", key.display());
+        found.push(("the operator key", remedy));
+    }
+    if config.expect_archive && status.archives == [status.name] {
+        let remedy = "add an archive, by joining a site with `retain = \"all\"` or by `godwit follow`, and let it catch up; \
+                      if the history is not needed, set `expect_archive = false` and restart this site";
+        found.push(("the last archive of the ledger's history", remedy.to_owned()));
+    }
+    if !aside.items.is_empty() {
+        let remedy = "save what you need of `godwit aside list` with `godwit aside fetch`, and delete it with `godwit aside rm`";
+        found.push(("set-aside data", remedy.to_owned()));
+    }
+    if found.is_empty() {
+        return Ok(());
+    }
+    let (copies, remedies): (Vec<_>, Vec<_>) = found.into_iter().unzip();
+    Err(stays(format!("it has {}", copies.join(", and ")), &remedies.join(". Also ")))
 }
 
 /// The step that gives the mesh a validator in place of this site.
