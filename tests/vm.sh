@@ -117,7 +117,7 @@ with_docker() {
     runc_engine_confines_containers
     reboot_does_not_wait_for_containers
   fi
-  purge_leaves_nothing
+  purge_keeps_the_data_and_its_commands_leave_nothing
 }
 
 only_moves() {

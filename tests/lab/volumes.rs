@@ -88,7 +88,22 @@ fn a_project_has_its_data_after_down_and_leave() -> Result<()> {
     let mesh = mesh_with(&[&[]], None)?;
     let [s1, s2] = [1, 2].map(|number| mesh.node(number));
     says(s2, &format!("godwit apply; {WRITE}; godwit down; {}", as_root(s2, "leave")), "has left")?;
-    says(s1, &format!("godwit apply; {READ}"), "kept").map(drop)
+    says(s1, &format!("godwit apply; {READ}; godwit stop shop"), "kept")?;
+    a_purge_keeps_the_data_and_prints_how_to_delete_it(s1)
+}
+
+/// Runs the package's script in a site of the lab, which has its own root file system.
+fn a_purge_keeps_the_data_and_prints_how_to_delete_it(node: &Node) -> Result<()> {
+    node.stop()?;
+    node.site().put(include_bytes!("../../deploy/package/postrm"), "/tmp/postrm")?;
+    says(node, "sh postrm purge 2>purged; cat purged", "'/var/lib/docker/godwit'")?;
+    let data = "grep -rh --include=x kept /var/lib/docker/godwit; test -n \"$(docker ps -aq)\"";
+    says(node, &format!("{data}; test -e /etc/godwit/operator.key; test -d /var/lib/godwit/ledger"), "kept")?;
+    // An image that is committed from one of the site's containers gives its label to the user's own.
+    says(node, "docker create --name own --label io.godwit.mesh=1 --entrypoint true shell", "")?;
+    let gone = "/etc/godwit /var/lib/godwit/ledger /var/lib/docker/godwit";
+    let left = format!("ls -d {gone} 2>/dev/null; docker ps -a --format '{{{{.Names}}}}'; docker volume ls -q");
+    says(node, &format!("set +e; sed -n 's/^    //p' purged | sh; echo \"left: [$({left})]\""), "left: [own]").map(drop)
 }
 
 #[test]

@@ -246,12 +246,16 @@ reboot_does_not_wait_for_containers() {
   eventually "both containers run again" on 1 'pgrep -x sleep && pgrep -x redis-server'
 }
 
-purge_leaves_nothing() {
+purge_keeps_the_data_and_its_commands_leave_nothing() {
   say "purging the package"
   both purge_in
 }
 
 purge_in() {
+  local data='docker ps --all --quiet; docker volume ls --quiet; ls -d /etc/godwit/*.key /var/lib/godwit/ledger' had
+  had=$(on "$1" "$data")
   on "$1" 'DEBIAN_FRONTEND=noninteractive apt-get purge -y -q godwit' >"$logs/g$1.purge" 2>&1
-  on "$1" "$TRACES" | diff "$logs/g$1.before" - || die "the purge left this in g$1"
+  expect "the data of g$1 after the purge" "$had" "$(on "$1" "$data")"
+  on "$1" "$(tr -d '\r' <"$logs/g$1.purge" | sed -n '/To delete them for good/,$ s/^    //p')" >>"$logs/g$1.deleted" 2>&1
+  on "$1" "$TRACES" | diff "$logs/g$1.before" - || die "the purge and its commands left this in g$1"
 }
