@@ -53,6 +53,7 @@ pub(super) fn former_grants(layers: &Layers) -> FormerGrants {
         },
         guest: unless_given("guest_privileges", Privileges::from_iter([Privilege::Ulimits])),
         lacks_pids_limit: !layers.is_given("guest_pids_limit"),
+        gpu: !layers.is_given("guest_devices"),
     }
 }
 

@@ -427,7 +427,7 @@ pub const KEYS: &[Key] = &[
     ),
     key(
         "guest_devices",
-        r#"["nvidia.com/gpu"]"#,
+        "[]",
         "The kinds of CDI devices that a tenant's or another operator's container may have here.",
     ),
     key(

@@ -103,7 +103,8 @@ services:
 
 #[test]
 fn services_share_a_jetson_and_an_overload_moves_one_to_the_other() -> Result<()> {
-    let sites = Sites::up(&["jetson", "", "", "jetson 600 loop-control"].map(|gpu| (gpu, Settings::default())))?;
+    let settings = Settings::default().with("guest_devices", "nvidia.com/gpu");
+    let sites = Sites::up(&["jetson", "", "", "jetson 600 loop-control"].map(|gpu| (gpu, settings.clone())))?;
     let (mesh, first) = (&sites.0, sites.0.node(1));
     first.put("/tmp/compose.yaml", PROJECT.as_bytes())?;
     sites.says("godwit apply -f /tmp/compose.yaml", "")?;
@@ -201,7 +202,7 @@ fn the_drivers_checkpoint_moves_a_gpus_memory_or_leaves_it_at_the_source() -> Re
 
 #[test]
 fn a_site_gives_only_the_kinds_that_it_grants_and_says_what_it_lacks() -> Result<()> {
-    let settings = Settings::default().with("guest_devices", "[]");
+    let settings = Settings::default();
     let sites = Sites::up(&[("jetson", settings.clone()), ("jetson", settings.with("engine", "runc"))])?;
     for node in &sites.0.nodes {
         node.site().shell("cd /etc/cdi; sed s,nvidia.com/gpu,example.com/npu, nvidia.yaml >npu.yaml")?;

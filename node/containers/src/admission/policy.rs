@@ -137,6 +137,8 @@ pub struct FormerGrants {
     pub deployer: Grants,
     pub guest: Privileges,
     pub lacks_pids_limit: bool,
+    /// Whether a guest, and so a deployer too, may have NVIDIA's GPUs.
+    pub gpu: bool,
 }
 
 impl FormerGrants {
@@ -147,6 +149,7 @@ impl FormerGrants {
         self.deployer.privileges.0 &= other.deployer.privileges.0;
         self.guest.0 &= other.guest.0;
         self.lacks_pids_limit &= other.lacks_pids_limit;
+        self.gpu &= other.gpu;
         self
     }
 }
@@ -406,7 +409,10 @@ impl Policy {
             Asker::Deployer => ("deployer", &self.deployer_devices),
             Asker::Tenant | Asker::OtherOperator => ("guest", &self.guest_devices),
         };
-        let is_granted = |kind: &str| own.iter().chain(&self.guest_devices).any(|granted| granted == kind);
+        let is_granted = |kind: &str| {
+            own.iter().chain(&self.guest_devices).any(|granted| granted == kind)
+                || request.former.gpu && kind == godwit_protocol::device::GPU
+        };
         match needs.kinds.iter().find(|(kind, _)| !is_granted(kind.as_str())) {
             Some((kind, _)) => Err(Refusal::new(
                 format!("this site does not grant a {whom} devices of the kind {kind}"),

@@ -4,7 +4,7 @@
 //!
 //! Invariant: the list is made once, at the first start of this release. A site that has never run before inherits nothing.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -15,6 +15,7 @@ use godwit_config::storage::layout::{BEGUN, INHERITED};
 use godwit_containers::admission::{FormerGrants, Grants, Privileges};
 use godwit_ledger::state::State;
 use godwit_protocol::application::AddedCapabilities;
+use godwit_protocol::device::{DeviceNeeds, GPU};
 use godwit_protocol::{ContainerId, SiteId};
 use serde::{Deserialize, Serialize};
 use tracing::warn;
@@ -27,6 +28,8 @@ use super::AdmittedAs;
 struct Stored {
     /// Each container with its added capabilities and its privileges.
     containers: BTreeMap<ContainerId, Grants>,
+    /// Those among them that had a GPU.
+    with_gpu: BTreeSet<ContainerId>,
     /// What the site's settings left to the former defaults at that time.
     former: FormerGrants,
     /// This site's own containers that any operator could win, until they have constraints.
@@ -81,7 +84,8 @@ impl Inherited {
     }
 
     pub(super) fn grants_for(&self, container: &ContainerId) -> FormerGrants {
-        let used = |had: &Grants| self.former.within(FormerGrants { deployer: *had, ..self.former });
+        let gpu = self.stored.with_gpu.contains(container);
+        let used = |had: &Grants| self.former.within(FormerGrants { deployer: *had, gpu, ..self.former });
         self.stored.containers.get(container).map(used).unwrap_or_default()
     }
 }
@@ -89,11 +93,14 @@ impl Inherited {
 impl Stored {
     fn of(config: &Config, state: &State, me: SiteId) -> Self {
         let mut stored = Self { former: config.former_grants, ..Self::default() };
-        for (id, _) in state.containers() {
+        for (id, known) in state.containers() {
             let attributes = state.container_attributes(id);
             let capabilities = attributes.get::<AddedCapabilities>().unwrap_or_default().0;
             let privileges = attributes.get().map_or(Privileges::RELEASED, |its: AdmittedAs| its.privileges);
             stored.containers.insert(*id, Grants { capabilities, privileges });
+            if DeviceNeeds::of(attributes, known.register.profile.gpu).kinds.iter().any(|(kind, _)| kind.as_str() == GPU) {
+                stored.with_gpu.insert(*id);
+            }
             // A fleet's members have their fleet's constraints.
             if config.was_open_to_all
                 && state.home(id).is_some_and(|home| home.site == me)

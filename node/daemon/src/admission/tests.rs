@@ -369,6 +369,21 @@ fn a_container_from_before_the_upgrade_keeps_what_the_former_defaults_granted_an
 }
 
 #[test]
+fn a_guest_gets_no_gpu_unless_it_had_one_at_the_upgrade() {
+    let arrives = |gpu_before, has_run, settings| {
+        let mut case = Case::new((FOREIGN, UserRole::Admin, None), &json!({}));
+        let (mut mesh, mut registered) = (mesh(), register(1));
+        (registered.profile.gpu, case.deploy.gpu) = (gpu_before, 1);
+        let attributes = Attributes::default().with(&case.home(FOREIGN));
+        mesh.say(FOREIGN, Message::Register(registered).with_attributes(attributes));
+        case.state = mesh.state;
+        upgraded(&case, has_run, settings).0.admit(&Way::Handoff(container(1)), &case.spec(), None).is_ok()
+    };
+    assert!(arrives(1, true, "") && arrives(1, false, "guest_devices = ['nvidia.com/gpu']"));
+    assert!(!arrives(1, false, "") && !arrives(0, true, "") && !arrives(1, true, "guest_devices = []"));
+}
+
+#[test]
 fn a_site_without_an_operator_gives_other_sites_containers_no_ceiling() {
     let mut case = Case::new((FOREIGN, UserRole::Admin, None), &json!({}));
     let judge = case.registered().judge();
