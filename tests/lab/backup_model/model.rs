@@ -35,6 +35,8 @@ impl Lasting {
 #[derive(Clone)]
 pub struct Backup {
     pub id: String,
+    /// The last backup that the same command took, which may be another member's.
+    pub last: String,
     pub content: String,
     pub lasting: Lasting,
 }

@@ -214,20 +214,23 @@ impl<'a> Run<'a> {
         let name = if self.model.backups.is_empty() { self.subject.name.clone() } else { self.some_name() };
         let output = self.command(&format!("godwit --json backup create {name}"))?;
         let id = self.named_in(&output, "backups")?;
-        self.model.backups.push(Backup { id, content: self.model.content.clone(), lasting: self.model.lasting });
+        let report: Value = serde_json::from_str(&output)?;
+        let last = report["backups"].as_array().and_then(|all| all.last()?["backup"]["backup"].as_str());
+        let last = last.unwrap_or(&id).to_owned();
+        self.model.backups.push(Backup { id, last, content: self.model.content.clone(), lasting: self.model.lasting });
         Ok(())
     }
 
     /// Restores a backup, and gives the model the content of the one that the output names. Only a name may be refused, and only if
     /// it has had several lineages.
     fn restore(&mut self, by_name: bool) -> Result<bool> {
-        let wanted = self.model.backups[self.chance.index(self.model.backups.len())].id.clone();
+        let Backup { id: wanted, last, .. } = self.model.backups[self.chance.index(self.model.backups.len())].clone();
         // A member's backup alone makes no fleet.
         let is_whole = self.subject.is_fleet() && (!self.exists || self.subject.volume.is_none());
         let what = match (by_name, is_whole) {
             (true, true) => format!("{} --all", self.subject.name),
             (true, false) => self.some_name(),
-            (false, true) => format!("{} --until {wanted}", self.subject.name),
+            (false, true) => format!("{} --until {last}", self.subject.name),
             (false, false) => wanted.clone(),
         };
         let output = match self.command(&format!("godwit --json backup restore {what} --replace")) {

@@ -25,7 +25,7 @@ pub(super) struct Candidates<'a> {
 pub(super) struct Selection {
     /// Single containers and groups. Those with volumes come first, because the others usually depend on them.
     pub singles: Vec<usize>,
-    /// The members of each fleet, the newest backup first, and those after `--until` last.
+    /// The members of each fleet, the newest backup first.
     pub fleets: BTreeMap<String, Vec<usize>>,
     /// The members whose clients are unenrolled. Their backups can only supply the fleet's definition.
     pub unenrolled: BTreeSet<usize>,
@@ -87,13 +87,13 @@ impl Candidates<'_> {
 }
 
 impl Selection {
-    /// Takes the newest timely backup of each container of the services, or else its first later one.
+    /// Takes the newest timely backup of each container of the services. A container that has only later ones is a failure.
     pub fn newest(candidates: &Candidates<'_>) -> Self {
         let Candidates { backups, timely, services, clients } = *candidates;
         let absent = candidates.absent_with_data();
         let services = services | &absent;
         let (mut this, mut seen, mut missing) = (Self::default(), BTreeSet::<String>::new(), services.clone());
-        let mut former = BTreeSet::new();
+        let (mut former, mut open_fleets) = (BTreeSet::new(), BTreeSet::<String>::new());
         for index in (0..timely).rev().chain(timely..backups.len()) {
             let (backup, is_late) = (backups[index], index >= timely);
             let (names, id, subject) = (services_of(backup), &backup.backup, backup.containers.join(", "));
@@ -123,13 +123,14 @@ impl Selection {
             }
             // A service may have become a fleet, or have ceased to be one.
             let is_open = names.iter().any(|name| missing.contains(name))
-                || backup.fleet.as_ref().is_some_and(|fleet| this.fleets.contains_key(fleet))
+                || backup.fleet.as_ref().is_some_and(|fleet| open_fleets.contains(fleet))
                     && !(is_late && backup.volumes.is_empty());
             if !is_open {
                 continue;
             }
             seen.extend(backup.containers.iter().cloned());
             missing.retain(|name| !names.contains(name));
+            open_fleets.extend(backup.fleet.clone());
             let client = backup.slot.as_ref().and_then(|slot| slot.parse::<ClientId>().ok());
             if !backup.other_mesh && client.is_some_and(|client| !clients.contains(&client)) {
                 this.unenrolled.insert(index);
@@ -137,10 +138,13 @@ impl Selection {
                     "{subject} is not restored: its client is no longer enrolled. `godwit backup restore {id}` restores it"
                 ));
             } else if is_late {
-                this.notes
-                    .push(format!("{subject} has no backup up to `--until`, so its first later one is taken: {id}"));
+                this.failed.push(format!(
+                    "{subject} is not restored: it has no backup up to `--until`. `godwit backup restore {id} --replace` \
+                     restores its first later one"
+                ));
             }
             match &backup.fleet {
+                _ if is_late => {}
                 Some(fleet) => this.fleets.entry(fleet.clone()).or_default().push(index),
                 None => this.singles.push(index),
             }
@@ -291,10 +295,12 @@ mod tests {
     }
 
     #[test]
-    fn until_the_first_backup_of_a_command_leaves_nothing_empty() {
+    fn no_backup_after_until_is_restored_and_each_container_without_one_is_a_failure() {
         let first = select("db//a | kv//b t-s1/t/c t-s2/t/d db//a kv//b new t-s2/t/d", "db kv t").0;
-        assert_eq!((first.indexes(), first.notes.len()), (vec![0, 1, 2, 3], 4));
-        assert_eq!(select("t-s1/t/a | t-s2/t/b", "t").0.indexes(), [0, 1]);
+        assert_eq!((first.indexes(), first.notes.len()), (vec![0], 1));
+        assert_eq!(Vec::from_iter(first.failed.iter().map(|line| &line[..4])), ["kv i", "t-s1", "t-s2"]);
+        let member = select("t-s1/t/a | t-s2/t/b", "t").0;
+        assert!(member.indexes() == [0] && member.failed[0].contains("restore 1 --replace"), "{member:?}");
         let second = select("db//a kv//b db//a | kv//b", "db kv").0;
         assert!(second.singles == [2, 1] && second.notes[0].contains("`--until 3`"), "{second:?}");
         assert!(select("db//a kv//b | db//a kv//b", "db kv").0.notes.is_empty());
