@@ -105,9 +105,10 @@ fn a_group_whose_recreation_fails_runs_as_before_and_its_volume_goes_to_another_
     says("! godwit apply -f broken.yaml", "shop-a recreated s1 rolled back shop-b recreated s1 rolled back")?;
     says("godwit exec shop-b -- tail -1 /data/x; godwit exec shop-a cat /note", "500000 old")?;
 
-    says("godwit volume export shop_data -o a.tar; ! godwit volume export shop_data -o a.tar", "--force")?;
+    says("! godwit volume export shop_data -o a.tar", "would not be of one instant")?;
+    says("godwit volume export shop_data --live -o a.tar; ! godwit volume export shop_data -o a.tar", "--force")?;
     says("! godwit volume import shop_data a.tar --replace", "a container uses the volume")?;
-    says("godwit volume export shop_data | godwit volume import copy --site s2", "imported copy")?;
+    says("godwit stop shop; godwit volume export shop_data | godwit volume import copy --site s2", "imported copy")?;
     says("! head -c 2000000 a.tar | godwit volume import copy --replace", "ends early")?;
     says("godwit volume import copy a.tar --replace", "the former volume is now copy.")?;
     says("godwit deploy --name c -v copy:/v --entrypoint sleep shell infinity; godwit exec c -- tail -1 /v/x", "500000")

@@ -78,7 +78,7 @@ fn data_outlives_its_pods(mesh: &Mesh) -> Result<()> {
 
     // An outdated copy at home is not used, whether the site with the data is silent or not.
     let copy = volumes(home)?.first().and_then(|it| it["name"].as_str().map(str::to_owned)).context("no volume")?;
-    home.say(&["volume", "export", &copy, "-o", "/tmp/outdated.tar"])?;
+    home.say(&["volume", "export", &copy, "--live", "-o", "/tmp/outdated.tar"])?;
     leave(mesh)?;
     scale(0)?;
     mesh.nothing_left(&[home, other])?;

@@ -5,7 +5,7 @@ use std::io::{self, BufRead, BufReader, IsTerminal, Read, Write};
 use std::path::PathBuf;
 
 use clap::Args;
-use godwit_api::view::{FileAction, VolumeList, VolumeView};
+use godwit_api::view::{ContainerState, ContainerView, FileAction, VolumeList, VolumeView};
 use godwit_containers::copy::volume;
 use godwit_project::client::{ApiClient, volumes};
 use godwit_project::files::remote::{RemoteFiles, note_skipped};
@@ -23,6 +23,9 @@ pub struct VolumeExportArgs {
     volume: String,
     #[command(flatten)]
     file: ArchiveFile,
+    /// Export it although its container runs. Files that change meanwhile can be torn
+    #[arg(long)]
+    live: bool,
     /// The site that keeps the volume [default: the only one of your operator that does]
     #[arg(long)]
     site: Option<String>,
@@ -52,14 +55,41 @@ pub struct VolumeImportArgs {
 pub(super) async fn export(api: &ApiClient, args: &VolumeExportArgs, out: Out) -> Result<(), CliError> {
     let (name, archive, tenant) = (&args.volume, args.file.create()?, args.tenant.tenant.as_deref());
     let found = volumes::find(api, tenant, name, args.site.as_deref(), out).await?;
-    if let Some(user) = &found.container {
-        out.remark(&format!("note: {user} uses the volume; unless it is stopped, the files may not be of one instant"));
+    if found.container.is_some() && !args.live {
+        check_users_are_stopped(api, &found, tenant, out).await?;
     }
     let files = RemoteFiles::of_volume(name, tenant, found.site);
     let Some(path) = archive.fill(api, &files, "/".to_owned(), &format!("export {name}"), out).await? else {
         return Ok(());
     };
     out.done(&format!("exported {name} from {} to {}", found.site_name, path.display()))
+}
+
+/// Refuses a volume whose files a container may change during the export.
+async fn check_users_are_stopped(
+    api: &ApiClient,
+    volume: &VolumeView,
+    tenant: Option<&str>,
+    out: Out,
+) -> Result<(), CliError> {
+    let (name, list) = (&volume.name, volumes::list(api, tenant, out).await?);
+    let containers: Vec<ContainerView> = api.get(&["v1", "containers"], &[]).await?;
+    // A shared volume is listed for each of its containers.
+    let users = Vec::from_iter(list.named(name).filter_map(|one| one.container.as_ref()));
+    let running = containers.iter().find(|one| {
+        users.contains(&&one.name)
+            && one.owner == volume.site
+            && tenant.is_none_or(|tenant| one.tenant.as_deref() == Some(tenant))
+            && !matches!(one.state, ContainerState::Stopped | ContainerState::Failed)
+    });
+    let Some(ContainerView { name: user, .. }) = running else { return Ok(()) };
+    Err(refusal(
+        format!("export {name}"),
+        &format!("{user} runs with the volume, so the files would not be of one instant"),
+        &format!(
+            "stop {user} first, or save one instant with `godwit backup create --volume {name}`; `--live` exports it as it is"
+        ),
+    ))
 }
 
 pub(super) async fn import(api: &ApiClient, args: &VolumeImportArgs, out: Out) -> Result<(), CliError> {
