@@ -121,7 +121,8 @@ fn audit(desktop: &Site) -> Result<()> {
             let record =
                 entry(path)?["records"][0].as_str().with_context(|| format!("{user}'s {path} has no record"))?;
             has_line(&records, &[record, kind, &format!(",{user},oidc,")])?;
-            let proof = godwit(&format!("prove --dir ledger --genesis genesis.toml {record} | godwit verify -"))?;
+            let trust = "--genesis genesis.toml";
+            let proof = godwit(&format!("prove --dir ledger {trust} {record} | godwit verify {trust} -"))?;
             has_line(&proof, &["caused by", &format!("{user} (oidc at ")])?;
         }
     }

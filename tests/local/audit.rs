@@ -133,6 +133,13 @@ fn an_audit_says_where_one_validator_could_have_forked_the_ledger() -> Result<()
     let checkpoint = format!("{}:{}", audited["height"], audited["tip"].as_str().unwrap_or_default());
     let later: serde_json::Value = node.ask(&[&live[..], &["--checkpoint", &checkpoint]].concat())?;
     ensure!(!later["forkable"].to_string().contains(r#""from":1,"#), "a checkpoint rules earlier forks out: {later}");
+
+    let newest = node.blocks()?.into_iter().flat_map(|block| block.records).next_back();
+    let proof = node.path("newest.proof");
+    node.say(&["prove", "--out", &proof, &newest.context("no record")?.record])?;
+    let verified = node.show(&["verify", "--genesis", &genesis, &proof])?;
+    ensure!(verified.contains("(a sole validator)") && verified.contains("verify: OK"), "{verified}");
+    ensure!(node.say(&["verify", &proof]).is_err(), "a proof is OK without a trusted mesh");
     Ok(())
 }
 

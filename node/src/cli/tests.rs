@@ -536,9 +536,7 @@ async fn a_proof_is_written_by_a_site_and_verified_without_it() {
     let bundle = godwit_ledger::light::bundle::Bundle::from_bytes(&std::fs::read(&file).unwrap()).unwrap();
     let genesis = dir.path().join("genesis.toml");
     godwit_config::storage::genesis::write_new(&genesis, &bundle.genesis).unwrap();
-    for trust in
-        [String::new(), format!("--mesh {}", bundle.genesis.mesh()), format!("--genesis {}", genesis.display())]
-    {
+    for trust in [format!("--mesh {}", bundle.genesis.mesh()), format!("--genesis {}", genesis.display())] {
         let verify = format!("godwit verify {} {trust}", file.display());
         run(parse(verify.trim()).unwrap()).await.unwrap();
     }
@@ -553,15 +551,14 @@ async fn a_bad_proof_is_refused_by_what_is_wrong_with_it() {
     for line in index.lines() {
         let (name, verdict) = line.split_once('\t').unwrap();
         let verified = run(parse(&format!("godwit verify {}", golden(name).display())).unwrap()).await;
-        match verified {
-            Ok(()) => assert!(verdict.starts_with("ok "), "{line}"),
-            Err(failure) => assert!(failure.text(false).contains(verdict), "{line}: {}", failure.text(false)),
-        }
+        let expected = if verdict.starts_with("ok ") { "proves nothing without a mesh id" } else { verdict };
+        let failure = verified.unwrap_err().text(false);
+        assert!(failure.contains(expected), "{line}: {failure}");
     }
 }
 
 #[test]
-fn what_was_proved_is_told_in_words_and_what_is_to_be_compared_is_said() {
+fn what_was_proved_is_told_in_words_and_only_a_trusted_mesh_is_ok() {
     console::set_colors_enabled(false);
     let bytes = std::fs::read(golden("valid.proof")).unwrap();
     let bundle = godwit_ledger::light::bundle::Bundle::from_bytes(&bytes).unwrap();
@@ -572,7 +569,7 @@ fn what_was_proved_is_told_in_words_and_what_is_to_be_compared_is_said() {
     {
         assert!(text.contains(told), "{told}: {text}");
     }
-    assert!(text.contains("Compare the mesh's id above"), "{text}");
+    assert!(!text.contains("OK"), "{text}");
     let text = proof::proof_text(&proof::describe(&bundle.genesis, proved.clone(), Some(proved.mesh)));
     assert!(text.ends_with("verify: OK\n"), "{text}");
 }

@@ -10,6 +10,8 @@ use godwit_api::resolve::{Candidate, one};
 use godwit_api::view::ActorView;
 use godwit_config::storage::genesis;
 use godwit_daemon::History;
+use godwit_ledger::audit::Forkable;
+use godwit_ledger::block::Height;
 use godwit_ledger::genesis::Genesis;
 use godwit_ledger::light::bundle::{BadBundle, Bundle, FRAMED_VERSION, MAGIC, MAX_BUNDLE, Proved};
 use godwit_ledger::light::validator_chain::{BadLineage, BadLink};
@@ -22,7 +24,7 @@ use godwit_protocol::{MeshId, Message, RecordId, SiteId};
 use serde::Serialize;
 
 use crate::cli::ledger_source::recoveries::{self, AcceptArgs};
-use crate::cli::ledger_source::{archive, trusted_genesis};
+use crate::cli::ledger_source::{archive, fork_warning, trusted_genesis};
 
 /// Arguments of `godwit prove`.
 #[derive(Args, Debug)]
@@ -123,9 +125,8 @@ fn from_copy(dir: &Path, record: &str, genesis: &Genesis) -> Result<Vec<u8>, Cli
 Examples:
   godwit verify --genesis genesis.toml receipt.proof
   godwit verify --mesh 5f0c...e1 receipt.proof
-  godwit verify receipt.proof
 
-Exits with 1 if the proof is invalid. Without `--genesis` or `--mesh`, compare the printed mesh id with one that you trust.")]
+Exits with 1 if the proof is invalid. It also does without `--genesis` or `--mesh`, because anyone can create a mesh for a proof.")]
 #[allow(missing_docs)] // flattened fields have no help
 pub struct VerifyArgs {
     /// The proof file, or - for standard input
@@ -153,6 +154,8 @@ pub(in crate::cli) struct VerifiedProof {
     actor: Option<ActorView>,
     #[serde(flatten)]
     proved: Proved,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    forkable: Vec<Forkable>,
     #[serde(skip)]
     signer_names: Vec<String>,
 }
@@ -178,7 +181,32 @@ pub fn verify(args: &VerifyArgs, out: Out) -> Result<(), CliError> {
     // `Proved` lacks the record's attributes, which have its actor, and the time of a change that was made while cut off.
     let summary = summary(&bundle.genesis, &bundle.attested.record.body.message);
     let actor = History::founded(&bundle.genesis).actor_of(&bundle.attested.record.body.message);
-    out.show(&VerifiedProof { summary, actor, ..describe(&bundle.genesis, proved, wanted) }, proof_text)
+    let forkable = forkable(&bundle, &proved);
+    out.show(&VerifiedProof { summary, actor, forkable, ..describe(&bundle.genesis, proved, wanted) }, proof_text)?;
+    wanted.map(drop).ok_or_else(|| CliError::Input {
+        what: format!("verify {}", args.file.display()),
+        reason: "it proves nothing without a mesh id that you trust: its author could have created a mesh for it".to_owned(),
+        remedy: "pass `--mesh ID` or `--genesis FILE`. At a site that you trust, `godwit status --json` prints the id as `mesh`"
+            .to_owned(),
+    })
+}
+
+/// The blocks at which the proof shows that one validator could have forked the ledger: those of a sole validator, and the
+/// proved block if two of three have decided it.
+fn forkable(bundle: &Bundle, proved: &Proved) -> Vec<Forkable> {
+    let (mut found, mut from) = (Vec::new(), Height(1));
+    // The validators that sign a link have decided every block since the previous link.
+    for link in bundle.lineage.links.iter().chain([&bundle.attested]) {
+        let to = link.header.height;
+        if from <= to && link.certificate.signatures.len() == 1 && proved.recoveries.iter().all(|at| at.height != to) {
+            found.push(Forkable { from, to, validators: 1 });
+        }
+        from = to.next();
+    }
+    if (proved.signers.len(), proved.validators) == (2, 3) {
+        found.push(Forkable { from: proved.height, to: proved.height, validators: 3 });
+    }
+    found
 }
 
 fn read(file: &Path) -> Result<Vec<u8>, CliError> {
@@ -203,13 +231,14 @@ pub(in crate::cli) fn describe(genesis: &Genesis, proved: Proved, wanted: Option
     let name = |site: &SiteId| founder(site).map(|member| member.name.to_string());
     let signer_names = proved.signers.iter().map(|site| name(site).unwrap_or_else(|| site.short())).collect();
     VerifiedProof {
-        verdict: "ok",
+        verdict: if wanted.is_some() { "ok" } else { "untrusted" },
         trusted: wanted.is_some(),
         mesh_name: genesis.name.to_string(),
         author_name: name(&proved.author),
         summary: summary(genesis, &proved.message),
         signer_names,
         actor: None,
+        forkable: Vec::new(),
         proved,
     }
 }
@@ -236,17 +265,9 @@ pub(in crate::cli) fn proof_text(proof: &VerifiedProof) -> String {
     ];
     rows.splice(4..4, proof.actor.iter().map(|actor| ("caused by", actor.to_string())));
     rows.extend(proved.recoveries.iter().map(|at| ("recovery", recoveries::passed(at))));
-    let mut text = fields(&rows);
-    let verdict = console::style("verify: OK").green().bold();
-    text.push_str(&if proof.trusted {
-        format!("{verdict}\n")
-    } else {
-        format!(
-            "{verdict}, for the mesh that the file itself names. Compare the mesh's id above with one that you \
-             trust,\nor pass `--mesh ID` or `--genesis FILE`: the file's author could have created a mesh for it.\n"
-        )
-    });
-    text
+    rows.extend(fork_warning(&proof.forkable).map(|warning| ("warning", warning)));
+    let verdict = proof.trusted.then(|| format!("{}\n", console::style("verify: OK").green().bold()));
+    fields(&rows) + &verdict.unwrap_or_default()
 }
 
 /// One line about what a record says, with the names that a genesis gives.
