@@ -98,7 +98,11 @@ impl Stored {
             let capabilities = attributes.get::<AddedCapabilities>().unwrap_or_default().0;
             let privileges = attributes.get().map_or(Privileges::RELEASED, |its: AdmittedAs| its.privileges);
             stored.containers.insert(*id, Grants { capabilities, privileges });
-            if DeviceNeeds::of(attributes, known.register.profile.gpu).kinds.iter().any(|(kind, _)| kind.as_str() == GPU) {
+            if DeviceNeeds::of(attributes, known.register.profile.gpu)
+                .kinds
+                .iter()
+                .any(|(kind, _)| kind.as_str() == GPU)
+            {
                 stored.with_gpu.insert(*id);
             }
             // A fleet's members have their fleet's constraints.

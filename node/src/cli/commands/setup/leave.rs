@@ -109,7 +109,8 @@ async fn check_last_copies(api: &ApiClient, config: &Config, args: &LeaveArgs) -
         found.push(("the last archive of the ledger's history", remedy.to_owned()));
     }
     if !aside.items.is_empty() {
-        let remedy = "save what you need of `godwit aside list` with `godwit aside fetch`, and delete it with `godwit aside rm`";
+        let remedy =
+            "save what you need of `godwit aside list` with `godwit aside fetch`, and delete it with `godwit aside rm`";
         found.push(("set-aside data", remedy.to_owned()));
     }
     if found.is_empty() {
