@@ -20,9 +20,6 @@ pub const DIGEST: &str = "godwit.compose.digest";
 /// The label with the image's name in a Compose file.
 pub const IMAGE: &str = "godwit.compose.image";
 
-/// The label with the time at which a recreation has passed over a stale tag, in ms since 1970. The new container has no history.
-pub const IMAGE_KEPT: &str = "godwit.compose.image-kept";
-
 /// The labels of a service whose file has `on_site_loss: wait`, and `backup_every: off`.
 pub const NO_PROTECTION: &str = "godwit.compose.no-protection";
 pub const NO_BACKUP: &str = "godwit.compose.no-backup";

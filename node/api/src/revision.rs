@@ -27,6 +27,8 @@ pub struct RevisionDraft {
     pub deploy: Deploy,
     #[doc(hidden)]
     pub image: ImageWish,
+    /// Whether an older image of the unchanged name may replace the present one.
+    pub allows_older: bool,
     #[doc(hidden)]
     pub trial: TrialOptions,
     #[doc(hidden)]
@@ -61,7 +63,7 @@ impl RevisionDraft {
     #[doc(hidden)]
     pub fn of(container: ContainerId, base: u32, present: Deploy) -> Self {
         let (deploy, trial) = (present.clone(), TrialOptions::default());
-        Self { container, base, present, deploy, image: ImageWish::Present, trial, is_dry_run: false }
+        Self { container, base, present, deploy, image: ImageWish::Present, allows_older: false, trial, is_dry_run: false }
     }
 
     /// Makes the changes that a request asks for.
@@ -101,7 +103,7 @@ impl RevisionDraft {
             start_first: request.start_first,
             timeout: request.timeout_ms,
         };
-        (self.deploy, self.is_dry_run) = (deploy, request.dry_run);
+        (self.deploy, self.is_dry_run, self.allows_older) = (deploy, request.dry_run, request.allow_older);
         Ok(())
     }
 
@@ -197,9 +199,7 @@ mod tests {
             "options": { "user": "web", "labels": { DIGEST: "0" } },
         }))
         .unwrap();
-        let (container, image, trial) = (ContainerId([1; 16]), ImageWish::Present, TrialOptions::default());
-        let mut draft =
-            RevisionDraft { container, base: 1, deploy: present.clone(), present, image, trial, is_dry_run: false };
+        let mut draft = RevisionDraft::of(ContainerId([1; 16]), 1, present);
         draft.edit(serde_json::from_value(request).unwrap()).map(|()| draft)
     }
 

@@ -374,6 +374,7 @@ impl UpdateOps for LazyRuntime {
         update_step(container: ContainerId, step: UpdateStep) -> ();
         stored_spec(container: ContainerId) -> Spec;
         pull_image(reference: String) -> ImageId;
+        image_built(image: ImageId) -> Option<String>;
         name_image(image: ImageId, name: String) -> ();
     }
 }

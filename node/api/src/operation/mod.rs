@@ -173,6 +173,8 @@ pub enum Operation {
     Specification(ContainerId, Option<u32>),
     /// Serve the image of an earlier revision to a container's owner.
     LendImage(ContainerId, ImageId),
+    /// Send the time of the build of an image that a container or a fleet of the site runs.
+    ImageBuilt(ImageId),
     /// Send the state of the container's Pod.
     PodReport,
     /// Begin to stop the container's Pod for good, and send its state.
@@ -286,6 +288,7 @@ impl Operation {
             Self::CancelUpdate => ("rollback", Scope::Container),
             Self::Specification(..) => ("read a revision", Scope::Member),
             Self::LendImage(..) => ("fetch a revision's image", Scope::Member),
+            Self::ImageBuilt(_) => ("ask for an image's age", Scope::Member),
             Self::Vehicle(_) => ("vehicle", Scope::Container),
             Self::Stats => ("stats", Scope::Container),
             Self::Runs => ("list the runs of a job", Scope::Container),

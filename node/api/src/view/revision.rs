@@ -40,6 +40,9 @@ pub struct Revise {
     pub skip_image: bool,
     /// Ask the registry for the image, even if this site has one of that name.
     pub pull: bool,
+    /// Take this site's image of the unchanged name even if it is older than the one that runs.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub allow_older: bool,
     /// Start the new revision of a container that was stopped or has finished, if the change needs a restart.
     pub start: bool,
     /// Wait for the new revision to exit with code 0, and not to become healthy.

@@ -135,6 +135,11 @@ pub trait Engine: Clone + Send + Sync + 'static {
         std::future::ready(Ok(None))
     }
 
+    /// The time of an image's build in the form of RFC 3339, if its configuration has one.
+    fn image_built(&self, _image: ImageId) -> impl Future<Output = Result<Option<String>, ErrorKind>> + Send {
+        std::future::ready(Ok(None))
+    }
+
     /// The ports that an image exposes, such as `80/tcp`.
     fn image_ports(&self, _image: ImageId) -> impl Future<Output = Result<Vec<String>, ErrorKind>> + Send {
         std::future::ready(Ok(Vec::new()))

@@ -130,6 +130,7 @@ impl Commands {
             }
             Operation::DockerVolume(name) => self.answer(self.docker_volume(&name).await),
             Operation::Fleet(question) => Box::pin(self.answer_about_fleets(question, (sender, nonce, &out))).await,
+            Operation::ImageBuilt(image) => self.answer(self.tell_build_time(image).await),
             Operation::VehicleRules => self.answer(Ok(self.gateway.client_rules())),
             Operation::Mandate => self.answer(Ok(self.context.mandate())),
             Operation::Drain { on } => self.answer_drain(self.lifecycle.drain(on).await),
@@ -255,6 +256,7 @@ fn way_into(operation: &Operation, by: &Principal) -> Option<Way> {
         | Operation::Admit(_)
         | Operation::DockerVolume(_)
         | Operation::Fleet(_)
+        | Operation::ImageBuilt(_)
         | Operation::VehicleRules
         | Operation::Mandate
         | Operation::Drain { .. }

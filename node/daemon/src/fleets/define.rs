@@ -36,7 +36,7 @@ use crate::problem::engine;
 use crate::spec::{Assigned, split};
 use crate::updates::attributes::refused;
 use crate::updates::revise::changes::{Changes, RESTARTS, check_fixed};
-use crate::updates::revise::{FURTHER_BACK, PastImage};
+use crate::updates::revise::FURTHER_BACK;
 
 /// A request with the state against which it is judged.
 struct Drafting {
@@ -280,8 +280,8 @@ impl Drafting {
             .as_ref()
             .zip(present.as_ref())
             .map(|(old, spec)| (old.target().release.image.id, spec.architecture.clone()));
-        if let (Some(old), Some((image, _)), None) = (&self.old, &kept, self.restored) {
-            notes.extend(self.site.pass_over_stale_tag(&mut draft, *image, &PastImage::of_fleet(old)).await?);
+        if let (Some((image, _)), None) = (&kept, self.restored) {
+            notes.extend(self.site.pass_over_stale_tag(&mut draft, *image).await?);
         }
         let (image, architecture) = self.choose_image(&draft, kept.clone()).await?;
         if present.is_some() {

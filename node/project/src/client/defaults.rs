@@ -20,6 +20,7 @@ pub const SERVICE_LIMITS: (MilliCpu, Bytes) = (MilliCpu(500), Bytes(512 << 20));
 pub struct SiteDefaults {
     has_fixed_limits: bool,
     pub has_rules_3: bool,
+    pub has_rules_6: bool,
     pub has_networks: bool,
     pub has_name_servers: bool,
     limits_note: Once,
@@ -32,6 +33,7 @@ impl SiteDefaults {
         Ok(Self {
             has_fixed_limits: !status.default_limits.none,
             has_rules_3: status.rules >= RECOVERY_RULES,
+            has_rules_6: status.rules >= 6,
             has_networks: status.rules >= NETWORK_RULES,
             has_name_servers: status.rules >= DNS_RULES,
             limits_note: Once::new(),

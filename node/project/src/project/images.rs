@@ -5,7 +5,6 @@ use std::io::ErrorKind;
 use std::process::Stdio;
 
 use godwit_api::error::Kind;
-use godwit_api::lasting::IMAGE_KEPT;
 use godwit_api::view::{Deploy, ImageList, ImageView, KeyLoss, PullImage, Revise, Revised, STALE_TAG};
 use godwit_options::build;
 use godwit_protocol::ImageId;
@@ -43,8 +42,8 @@ pub(super) fn plan_unseen(known: Option<ImageId>, present: ImageId, changes: &mu
 pub(super) async fn pass_over_stale_tags(api: &ApiClient, steps: &mut [Step<'_>]) {
     for step in steps {
         let Some((old, present)) = step.old.as_ref().zip(step.kept_image()) else { continue };
-        step.has_stale_tag &= !step.is_built;
-        if step.is_built || step.image.is_none_or(|image| image == present) {
+        step.has_stale_tag &= !step.is_fresh;
+        if step.is_fresh || step.image.is_none_or(|image| image == present) {
             continue;
         }
         let (path, patch) = (
@@ -102,7 +101,10 @@ pub(super) async fn refresh_all(api: &ApiClient, steps: &mut [Step<'_>], out: Ou
         let can_build = steps.iter().any(|step| step.wanted.image == name && step.service.build.is_some());
         match pulled {
             Ok(ImageView { image, .. }) => {
-                steps.iter_mut().filter(|step| step.wanted.image == name).for_each(|step| step.image = Some(image));
+                for step in steps.iter_mut().filter(|step| step.wanted.image == name) {
+                    step.image = Some(image);
+                    step.is_fresh |= max_age_ms.0 == 0;
+                }
                 asked.insert((name.to_string(), max_age_ms));
             }
             // The user is a tenant's, or the site is of a release without the route.
@@ -149,7 +151,7 @@ pub(super) async fn build_all(
         };
         let image = image.map_err(|error| of_service(step.service, error))?;
         for step in steps.iter_mut().filter(|step| step.wanted.image == name) {
-            (step.image, step.is_built) = (Some(image), true);
+            (step.image, step.is_built, step.is_fresh) = (Some(image), true, true);
         }
     }
     Ok(())
@@ -217,7 +219,6 @@ pub(super) async fn pull(
 ) -> Result<(), ApiError> {
     if let Some(image) = kept_image.filter(|_| has_stale_tag) {
         wanted.image = Text::clipped(&format!("sha256:{image}"));
-        wanted.options.labels.insert(IMAGE_KEPT.to_owned(), godwit_options::clock::now().0.to_string());
         return api.post_empty(CHECK, wanted).await;
     }
     let by_name = api.post_empty(CHECK, wanted).await;

@@ -54,6 +54,8 @@ pub(super) struct Step<'a> {
     pub handover: super::jobs::Handover,
     /// Whether this run has built its image.
     pub is_built: bool,
+    /// Whether this run has built or pulled its image, which then replaces a newer one too.
+    pub is_fresh: bool,
     /// The image that the command's site has under the service's name for it.
     pub image: Option<ImageId>,
     /// Whether the command's site has an older image under that name, so that the container keeps its own.
@@ -88,6 +90,8 @@ pub(super) struct Plan<'a> {
     pub orphans_removed: usize,
     /// Why no container is revised.
     pub recreates_all: Option<&'static str>,
+    /// Whether the site takes `allow_older`. One of 0.4.0 would refuse the field.
+    pub can_allow_older: bool,
     /// The project's containers that belong to no step, and stay.
     pub spared: Vec<Deployed>,
     /// The tenant's containers outside the project.
@@ -130,6 +134,7 @@ impl<'a> Plan<'a> {
         }
         images::build_all(api, &mut plan.steps, flags, out).await?;
         for step in &mut plan.steps {
+            step.is_fresh &= plan.can_allow_older;
             step.check_fleet(api, flags, out).await?;
         }
         plan.add_deployments(api, out).await?;
@@ -174,6 +179,7 @@ impl<'a> Plan<'a> {
         let fleet_keys: Vec<_> = fleets.steps.keys().cloned().collect();
         let skipped = Skipped::find(api, project, &own, tenant.as_deref(), flags, out).await?;
         let mut plan = Self { tenant, strangers, recreates_all, skipped, fleets, composed, ..Self::default() };
+        plan.can_allow_older = defaults.has_rules_6;
         for service in &project.services {
             if plan.skipped.has(&service.container_name())
                 || service.is_further_replica() && fleet_keys.contains(&service.name)
@@ -213,6 +219,7 @@ impl<'a> Plan<'a> {
                 is_job: project.is_job(service),
                 handover: super::jobs::Handover::new(flags.timeout),
                 is_built: false,
+                is_fresh: false,
                 fill: Fill::default(),
                 has_stale_tag: false,
                 from_docker: Vec::new(),

@@ -75,6 +75,7 @@ impl Step<'_> {
         }
         build!(Revise {
             deploy: Some(deploy),
+            allow_older: self.is_fresh,
             start: true,
             job: self.is_job,
             start_first: self.starts_first && !self.is_job,

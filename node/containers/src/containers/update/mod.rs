@@ -60,6 +60,9 @@ pub trait UpdateOps {
     /// Pulls an image, even if this site has one of that name.
     fn pull_image(&self, reference: String) -> Answer<'_, ImageId>;
 
+    /// See [`Engine::image_built`]. Fails if the image is absent.
+    fn image_built(&self, image: ImageId) -> Answer<'_, Option<String>>;
+
     /// Gives an image a name, unless an image has that name already.
     fn name_image(&self, image: ImageId, name: String) -> Answer<'_, ()>;
 }
@@ -76,6 +79,10 @@ impl<E: Engine> UpdateOps for Containers<E> {
     fn pull_image(&self, reference: String) -> Answer<'_, ImageId> {
         let pull = async move { self.note_pull(&reference, || self.engine.pull_image(&reference)).await };
         Box::pin(within("pull an image", None, TRANSFER, pull))
+    }
+
+    fn image_built(&self, image: ImageId) -> Answer<'_, Option<String>> {
+        Box::pin(within("look for an image", None, QUICK, self.engine.image_built(image)))
     }
 
     fn name_image(&self, image: ImageId, name: String) -> Answer<'_, ()> {

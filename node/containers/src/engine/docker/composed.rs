@@ -1,4 +1,4 @@
-//! Finds the volumes, projects and images that a user of Docker has made, such as Compose. None is ever changed or removed.
+//! Finds the volumes and projects that a user of Docker has made, such as Compose. None is ever changed or removed.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -49,12 +49,6 @@ fn name_of(container: &ContainerSummary) -> Option<String> {
     // A link adds a name of the form `/OTHER/ALIAS`.
     let mut names = container.names.iter().flatten().map(|name| name.trim_start_matches('/'));
     names.find(|name| !name.contains('/')).or(container.id.as_deref()).map(str::to_owned)
-}
-
-/// The times at which an image was built and last tagged, in the form of RFC 3339.
-pub async fn image_dates(socket: &Path, image: &str) -> Result<[Option<String>; 2], ErrorKind> {
-    let found = connect(socket, QUICK).await?.inspect_image(image).await?;
-    Ok([found.created, found.metadata.and_then(|metadata| metadata.last_tag_time)])
 }
 
 pub struct NamedVolume {

@@ -33,6 +33,7 @@ pub(super) struct InspectedImage {
     /// Its name for it.
     pub(super) id: String,
     pub(super) config: ImageConfig,
+    pub(super) created: Option<String>,
     image: Layered,
     names: Vec<String>,
     /// Its references by digest, in the registries from which it was pulled or to which it was pushed.
@@ -188,6 +189,7 @@ impl DockerRuntime {
         Ok(Some(InspectedImage {
             id,
             config: found.config.unwrap_or_default(),
+            created: found.created,
             names: found.repo_tags.unwrap_or_default(),
             digests: found.repo_digests.unwrap_or_default(),
             image: Layered { image: parsed, layers },
@@ -214,6 +216,7 @@ impl DockerRuntime {
             repo_tags: Some(summary.repo_tags),
             size: Some(summary.size),
             config: ImageConfig::deserialize(&stored["config"]).ok(),
+            created: stored["created"].as_str().map(str::to_owned),
             root_fs: Some(ImageInspectRootFs { layers, ..ImageInspectRootFs::default() }),
             ..ImageInspect::default()
         })

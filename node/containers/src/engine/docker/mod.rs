@@ -46,7 +46,7 @@ use std::time::Instant;
 
 use bollard::query_parameters::{StartContainerOptions, StopContainerOptionsBuilder};
 use bollard::{API_DEFAULT_VERSION, Docker};
-pub use composed::{ComposedContainer, ComposedMount, ComposedProject, NamedVolume, image_dates};
+pub use composed::{ComposedContainer, ComposedMount, ComposedProject, NamedVolume};
 pub use create::RUNTIME;
 pub(crate) use create::{GATEWAY_MODE, NETWORK, routes_directly};
 pub use exposure::Exposure;
@@ -261,6 +261,10 @@ impl Engine for DockerRuntime {
 
     async fn image_has_volumes(&self, image: ImageId) -> Result<bool, ErrorKind> {
         Ok(self.expect_image(image).await?.config.volumes.is_some_and(|paths| !paths.is_empty()))
+    }
+
+    async fn image_built(&self, image: ImageId) -> Result<Option<String>, ErrorKind> {
+        Ok(self.expect_image(image).await?.created)
     }
 
     async fn image_ports(&self, image: ImageId) -> Result<Vec<String>, ErrorKind> {

@@ -49,6 +49,8 @@ pub struct Image {
     /// How it is run.
     #[serde(default, rename = "config")]
     pub run: Run,
+    /// The time of its build, in the form of RFC 3339.
+    pub created: Option<String>,
     rootfs: Layers,
 }
 

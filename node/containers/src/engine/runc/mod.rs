@@ -374,6 +374,10 @@ impl Engine for Runc {
         Ok(self.images.get(image)?.run.volumes.is_some_and(|paths| !paths.is_empty()))
     }
 
+    async fn image_built(&self, image: ImageId) -> Result<Option<String>, ErrorKind> {
+        Ok(self.images.get(image)?.created)
+    }
+
     async fn image_ports(&self, image: ImageId) -> Result<Vec<String>, ErrorKind> {
         Ok(self.images.get(image)?.run.exposed_ports.into_iter().flat_map(|ports| ports.into_keys()).collect())
     }

@@ -44,7 +44,6 @@ use godwit_protocol::profile::{Instance, Urgency};
 use godwit_protocol::record::revision::{Revision, RevisionOutcome as Outcome};
 use godwit_protocol::{ContainerId, Millis, Signed};
 pub(crate) use owner::Prepared;
-pub(crate) use stale_tag::PastImage;
 
 use crate::admission::{Principal, Way};
 use crate::commands::Commands;
@@ -215,7 +214,7 @@ impl Commands {
         let _hold = self.context.runtime.image_book.hold_arrivals();
         let present = stored(&state, &container, draft.base).ok_or_else(|| unknown(&container))?.image.id;
         let passed_over =
-            self.pass_over_stale_tag(&mut draft, present, &PastImage::of_container(&state, &container)).await?;
+            self.pass_over_stale_tag(&mut draft, present).await?;
         let (image, own) = self.choose_image(&state, &draft, &caller).await?;
         let (base, trial, offered) = (draft.base, draft.trial, own.map(|id| (id, Text::clipped(ARCH))));
         let order = RevisionOrder { deploy: draft.deploy.clone(), base, image, offered, trial, signed: None };

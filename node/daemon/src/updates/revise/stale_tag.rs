@@ -2,60 +2,33 @@
 //!
 //! Each site has its own tags, and an image travels without its name. So after a release from one site, the others may still have
 //! the previous image under the same name.
+//!
+//! Invariant: the images' own build times decide, and no site's clock or time of tagging does.
 
+use std::cmp::Ordering;
+use std::collections::BTreeSet;
+
+use godwit_api::caller::Caller;
 use godwit_api::error::{ApiProblem, Kind};
-use godwit_api::lasting::{IMAGE, IMAGE_KEPT};
+use godwit_api::lasting::IMAGE;
+use godwit_api::operation::{Operation, Target};
 use godwit_api::revision::{ImageWish, RevisionDraft};
 use godwit_api::view::STALE_TAG;
-use godwit_containers::config::EngineKind;
-use godwit_containers::engine::docker::image_dates;
+use godwit_containers::containers::UpdateOps;
 use godwit_containers::image::book::Arrival;
-use godwit_ledger::fleet::Fleet;
 use godwit_ledger::state::State;
-use godwit_options::clock::now;
-use godwit_protocol::record::revision::{FIRST_REVISION, RevisionOutcome};
-use godwit_protocol::{ContainerId, ImageId, Millis, SiteId, Time};
+use godwit_protocol::{ContainerId, ImageId, SiteId, Time};
 use time::{Date, Month};
 
-use super::Commands;
+use super::{Commands, stored};
+use crate::problem::engine;
 
-/// The age up to which a tag counts as new if nothing says how old the running image is.
-const RECENT: Millis = Millis(3_600_000);
-
-/// The image of a revision that has been in force, and the time and the site of that revision, where the ledger has them.
-pub(crate) struct PastImage {
-    image: ImageId,
-    at: Option<Time>,
-    by: Option<SiteId>,
-}
-
-impl PastImage {
-    /// A rollback chooses no image, so it is left out.
-    pub(super) fn of_container(state: &State, container: &ContainerId) -> Vec<Self> {
-        let home = state.home(container).map(|home| home.site);
-        let revisions = state.revisions(container).into_iter().enumerate();
-        let chosen = revisions.filter(|(index, its)| {
-            *index == 0
-                || its.returns_to.is_none() && matches!(its.outcome, RevisionOutcome::Kept | RevisionOutcome::OnTrial)
-        });
-        chosen
-            .map(|(index, its)| {
-                // The oldest revision that the ledger still has may have kept the image of an earlier one.
-                let by = if its.number == FIRST_REVISION { home } else { its.by.filter(|_| index > 0) };
-                Self { image: its.image.id, at: its.at, by }
-            })
-            .collect()
-    }
-
-    pub(crate) fn of_fleet(fleet: &Fleet) -> Vec<Self> {
-        let revisions = fleet.revisions.iter().enumerate().filter(|(_, its)| its.number <= fleet.rollout.target);
-        revisions
-            .map(|(index, its)| {
-                let by = Some(its.home.site).filter(|_| index > 0 || its.number == FIRST_REVISION);
-                Self { image: its.release.image.id, at: Some(its.at), by }
-            })
-            .collect()
-    }
+/// The owners of the containers that run an image, and the homes of the fleets that do.
+fn sites_with(state: &State, image: ImageId) -> BTreeSet<SiteId> {
+    let runs_it = |id: &ContainerId| stored(state, id, state.revision(id)).is_some_and(|its| its.image.id == image);
+    let owners = state.containers().filter(|(id, _)| runs_it(id)).map(|(_, known)| known.owner);
+    let fleets = state.fleets().filter(|fleet| fleet.target().release.image.id == image);
+    owners.chain(fleets.map(|fleet| fleet.home().site)).collect()
 }
 
 impl Commands {
@@ -65,7 +38,6 @@ impl Commands {
         &self,
         draft: &mut RevisionDraft,
         present: ImageId,
-        history: &[PastImage],
     ) -> Result<Option<String>, ApiProblem> {
         let name = draft.deploy.image.to_string();
         let is_same_name = draft.deploy.image == draft.present.image;
@@ -77,16 +49,15 @@ impl Commands {
             ImageWish::Present => draft.is_dry_run,
             ImageWish::Pulled | ImageWish::OfRevision(_) => false,
         };
-        if !matters || !is_same_name && !is_files_name || name.contains("sha256:") {
+        if !matters || draft.allows_older || !is_same_name && !is_files_name || name.contains("sha256:") {
             return Ok(None);
         }
         let Some(own) = self.own_image(name.clone()).await.filter(|own| *own != present) else { return Ok(None) };
-        let kept_at = draft.present.options.labels.get(IMAGE_KEPT).and_then(|time| time.parse().ok()).map(Time);
-        if !self.is_stale((&name, own), (present, kept_at), history).await {
-            return Ok(None);
-        }
-        let reason = format!("{STALE_TAG} {name} is older than the image that runs");
-        let remedy = format!("build or pull it again here, or go back to it with `godwit update --image sha256:{own}`");
+        let Some(age) = self.staleness(own, present).await else { return Ok(None) };
+        let reason = format!("{STALE_TAG} {name} is {age} than the image that runs");
+        let remedy = format!(
+            "get a newer one here, or run this one with `godwit update --image sha256:{own}` or `godwit apply --build`"
+        );
         if draft.image == ImageWish::Named && is_same_name {
             return Err(ApiProblem::new(Kind::Conflict, reason).remedy(remedy));
         }
@@ -94,37 +65,48 @@ impl Commands {
         Ok(Some(format!("{reason}, which therefore stays; {remedy}")))
     }
 
-    async fn is_stale(
-        &self,
-        (name, own): (&str, ImageId),
-        (present, kept_at): (ImageId, Option<Time>),
-        history: &[PastImage],
-    ) -> bool {
-        let is_change = |at: &usize| history[*at].image == present && (*at == 0 || history[at - 1].image != present);
-        let (earlier, choice) = history.split_at((0..history.len()).rfind(is_change).unwrap_or(0));
-        let (chosen_at, chosen_by) = choice.first().map_or((None, None), |its| (its.at, its.by));
-        // A container that was recreated with its image has its site as its home, which has not chosen that image.
-        let (chosen_at, chosen_by) = if kept_at.is_some() { (kept_at, None) } else { (chosen_at, chosen_by) };
-        let (is_received, pulled) = {
-            let book = self.context.runtime.image_book.images();
-            let is_received = book.get(&present).is_some_and(|its| its.arrival == Arrival::Received);
-            (is_received, book.get(&own).and_then(|its| its.last_pulled))
+    /// How this site's `own` image compares with the `present` one, in words; none if it is to replace that.
+    async fn staleness(&self, own: ImageId, present: ImageId) -> Option<&'static str> {
+        let here = self.build_time(present).await;
+        let present_built = match &here {
+            Ok(built) => *built,
+            Err(_) => self.ask_build_time(present).await,
         };
-        // The name has stood for the present image at this site, and so has moved since.
-        if chosen_by == Some(self.context.me) && !is_received {
-            return false;
+        let own_built = self.build_time(own).await.ok().flatten();
+        match own_built.zip(present_built).map(|(own, present)| own.cmp(&present)) {
+            Some(Ordering::Greater) => None,
+            Some(Ordering::Less) => Some("older"),
+            // Reproducible builds all have one time. At the site from which the present image came, the name has moved on.
+            Some(Ordering::Equal) | None => {
+                let arrival = self.context.runtime.image_book.images().get(&present).map(|its| its.arrival);
+                (here.is_err() || arrival == Some(Arrival::Received)).then_some("not known to be newer")
+            }
         }
-        let has_run = earlier.iter().any(|its| its.image == own);
-        let [built, tagged] = self.image_times(name).await;
-        let Some(named) = built.max(tagged).max(pulled) else { return has_run };
-        let present_built = if has_run { None } else { self.image_times(&format!("sha256:{present}")).await[0] };
-        named < present_built.or(chosen_at).unwrap_or_else(|| Time(now().0.saturating_sub(RECENT.0)))
     }
 
-    /// The times at which an image was built and last tagged. Only Docker tells them.
-    async fn image_times(&self, image: &str) -> [Option<Time>; 2] {
-        let EngineKind::Docker(socket) = &self.context.config.engine else { return [None; 2] };
-        image_dates(socket, image).await.unwrap_or_default().map(|date| parse_date(&date?))
+    /// Fails if this site lacks the image.
+    async fn build_time(&self, image: ImageId) -> Result<Option<Time>, ApiProblem> {
+        Ok(self.context.runtime.image_built(image).await.map_err(engine)?.as_deref().and_then(parse_date))
+    }
+
+    async fn ask_build_time(&self, image: ImageId) -> Option<Time> {
+        let sites = sites_with(&self.context.ledger.borrow(), image);
+        for site in sites.into_iter().filter(|site| *site != self.context.me) {
+            let (caller, question) = (Caller::local(), Operation::ImageBuilt(image));
+            if let Ok(built) = self.remote.ask::<Option<Time>>(Target::Site(site), &caller, question).await {
+                return built;
+            }
+        }
+        None
+    }
+
+    /// Answers only for an image that the ledger places here, so that no member learns which others this site has.
+    pub(crate) async fn tell_build_time(&self, image: ImageId) -> Result<Option<Time>, ApiProblem> {
+        let sites = sites_with(&self.context.ledger.borrow(), image);
+        if !sites.contains(&self.context.me) {
+            return Err(ApiProblem::new(Kind::NotFound, "no container or fleet of this site runs that image"));
+        }
+        self.build_time(image).await
     }
 }
 
