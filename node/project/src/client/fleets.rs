@@ -35,14 +35,9 @@ pub struct Followed {
     pub failure: Option<CliError>,
 }
 
-fn is_absent(error: &ApiError) -> bool {
-    // A site of an earlier release lacks the routes.
-    matches!(error, ApiError::Refused(problem) if matches!(problem.kind, Kind::NotFound | Kind::Forbidden))
-}
-
 /// The fleets that the user may see.
 pub async fn list(api: &ApiClient) -> Result<Vec<FleetView>, ApiError> {
-    api.get(&["v1", "fleets"], &[]).await.or_else(|error| if is_absent(&error) { Ok(Vec::new()) } else { Err(error) })
+    api.get(&["v1", "fleets"], &[]).await.or_else(|error| if error.is_absent() { Ok(Vec::new()) } else { Err(error) })
 }
 
 /// The fleet that a name means in a command that also takes containers. A container that the name means, and that is not that
@@ -135,7 +130,7 @@ pub async fn remove(api: &ApiClient, fleet: &FleetView, force: bool, out: Out) -
     api.act(Method::DELETE, &path, &[("force", force.to_string())]).await?;
     loop {
         match api.retrying().get::<FleetView>(&path, &[]).await {
-            Err(error) if is_absent(&error) => return Ok(()),
+            Err(error) if error.is_absent() => return Ok(()),
             found => {
                 let found = found?;
                 // The validators need half a minute to agree that a site is silent.

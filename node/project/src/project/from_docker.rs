@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::StreamExt;
-use godwit_api::error::Kind;
 use godwit_api::view::{ChangeOutcome, ContainerView, DockerContainerView, DockerSwitch, LogItem, VolumeView};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
@@ -20,7 +19,7 @@ use super::{ApplyFlags, down, of_service};
 use crate::client::{ApiClient, volumes};
 use crate::compose::{Condition, Project};
 use crate::deployment::mounts::is_written_by;
-use crate::terminal::error::{ApiError, CliError};
+use crate::terminal::error::CliError;
 use crate::terminal::output::Out;
 
 /// The time for which the new containers must run without an exit. Most that cannot start have ended by then.
@@ -47,8 +46,7 @@ pub(super) async fn containers(
     let found: Vec<DockerContainerView> = match api.get(&["v1", "projects", &project.name, "docker"], &query).await {
         Ok(found) => found,
         Err(error) if flags.from_docker => return Err(error.into()),
-        // A site of an earlier release lacks the route.
-        Err(ApiError::Refused(problem)) if matches!(problem.kind, Kind::NotFound | Kind::Forbidden) => Vec::new(),
+        Err(error) if error.is_absent() => Vec::new(),
         Err(error) if is_new => return Err(error.into()),
         // A project that runs in the mesh can be changed while this site's Docker is down.
         Err(_) => Vec::new(),

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::process::Stdio;
 
-use godwit_api::error::Kind;
 use godwit_api::view::{Deploy, ImageList, ImageView, KeyLoss, PullImage, Revise, Revised, STALE_TAG};
 use godwit_options::build;
 use godwit_protocol::ImageId;
@@ -108,9 +107,7 @@ pub(super) async fn refresh_all(api: &ApiClient, steps: &mut [Step<'_>], out: Ou
                 asked.insert((name.to_string(), max_age_ms));
             }
             // The user is a tenant's, or the site is of a release without the route.
-            Err(ApiError::Refused(problem)) if matches!(problem.kind, Kind::Forbidden | Kind::NotFound) => {
-                losses.push(loss(&problem.error));
-            }
+            Err(error) if error.is_absent() => losses.push(loss(&error.to_string())),
             Err(error) if can_build => eprintln!("note: {error}"),
             // The service's site may have the login or the engine that this one lacks.
             Err(ApiError::Refused(problem)) if elsewhere.is_some() => losses.push(loss(&problem.error)),

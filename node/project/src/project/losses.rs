@@ -4,7 +4,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use godwit_api::error::Kind;
 use godwit_api::resolve::is_id_prefix;
 use godwit_api::view::{ComposeSupport, KeyLoss, SiteView};
 
@@ -118,7 +117,7 @@ impl Sites {
 /// A site of an earlier release lacks the route.
 pub(super) async fn support(api: &ApiClient) -> Result<ComposeSupport, ApiError> {
     match api.get(&["v1", "compose"], &[]).await {
-        Err(ApiError::Refused(problem)) if matches!(problem.kind, Kind::NotFound | Kind::Forbidden) => {
+        Err(error) if error.is_absent() => {
             Ok(ComposeSupport::default())
         }
         answer => answer,

@@ -174,6 +174,12 @@ impl ApiError {
         }
     }
 
+    /// Whether the site has no such thing for this user, or is of a release that lacks the route.
+    #[must_use]
+    pub fn is_absent(&self) -> bool {
+        matches!(self, Self::Refused(problem) if matches!(problem.kind, Kind::NotFound | Kind::Forbidden))
+    }
+
     /// What to do about it.
     #[must_use]
     pub fn remedy(&self) -> Option<String> {
