@@ -337,7 +337,7 @@ impl<'a> Plan<'a> {
         let mut added = Vec::new();
         for index in 0..self.steps.len() {
             let Step { service, action, .. } = self.steps[index];
-            let is_outdated = !action.deploys() && !self.steps[index].is_current();
+            let is_outdated = !action.deploys() && (!self.steps[index].is_current() || self.revises_order(index));
             if is_outdated || !matches!(action, Action::Created | Action::Recreated) && self.loses_network(index) {
                 let reason = self.reason_to_recreate(index);
                 let placed = self.steps[index].place(api, reason, &self.strangers, out).await;

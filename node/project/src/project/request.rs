@@ -75,7 +75,7 @@ pub(super) async fn complete(
     }
     wanted.options.labels.insert(DIGEST.to_owned(), present_digest);
     wanted.options.labels.insert(IMAGE.to_owned(), wanted.image.to_string());
-    // This label is not in the digest, so it causes no revision.
+    // This label is not in the digest, so its change neither recreates a container nor gives a job a run.
     let awaited = service.depends_on.iter().map(|(name, condition)| (name.clone(), *condition == Condition::Healthy));
     dependencies::write(&mut wanted.options, &awaited.collect());
     wanted

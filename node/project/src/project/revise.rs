@@ -3,12 +3,12 @@
 use godwit_api::view::{
     ChangeOutcome, ContainerState, Deploy, NOT_REVISABLE, Revise, Revised, RevisionOutcome, STALE_TAG,
 };
-use godwit_options::build;
+use godwit_options::{build, dependencies};
 use godwit_protocol::Millis;
 use godwit_protocol::bounded::List;
 
 use super::ApplyFlags;
-use super::plan::{CHECK, Plan, Step, changes_constraints};
+use super::plan::{CHECK, Deployed, Plan, Step, changes_constraints};
 use crate::client::{ApiClient, containers, volumes};
 use crate::terminal::error::{ApiError, CliError};
 use crate::terminal::output::Out;
@@ -20,6 +20,13 @@ const JOB_RUN: &str = "godwit.job.run";
 const TRIAL_MAX: Millis = Millis(3_600_000);
 
 impl Plan<'_> {
+    /// Whether a step's `depends_on` has changed, and a revision can store that without a restart. A job would get a run.
+    pub(super) fn revises_order(&self, index: usize) -> bool {
+        let Step { old, wanted, is_job, fleet, .. } = &self.steps[index];
+        let differs = |old: &Deployed| dependencies::read(&old.spec.options) != dependencies::read(&wanted.options);
+        !is_job && fleet.is_none() && old.as_ref().is_some_and(differs) && self.reason_to_recreate(index).is_none()
+    }
+
     /// Why a step's container cannot be revised, as far as the project shows it. Its site may know further reasons.
     pub(super) fn reason_to_recreate(&self, index: usize) -> Option<String> {
         let Step { old, wanted, .. } = &self.steps[index];
