@@ -203,6 +203,9 @@ pub struct ComposeSupport {
     /// Whether this site hears no quorum.
     #[serde(default)]
     pub cut_off: bool,
+    /// Whether this site's engine is not Docker, so that it sees none of Docker's volumes.
+    #[serde(default)]
+    pub other_engine: bool,
     /// The architecture of each site that has gossiped one, such as `x86_64`, by the site's id.
     pub architectures: std::collections::BTreeMap<String, String>,
 }

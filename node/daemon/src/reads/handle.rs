@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use godwit_containers::config::EngineKind;
 use godwit_api::caller::Caller;
 use godwit_api::handles::ReadApi;
 use godwit_api::pending::Pending;
@@ -30,6 +31,7 @@ impl ReadApi for Reads {
                 fleets,
                 fleet_directories: snapshot.state.rules() >= godwit_options::DIRECTORY_RULES,
                 cut_off: snapshot.standing.is_cut_off,
+                other_engine: !matches!(parts.context.config.engine, EngineKind::Docker(_)),
                 strict: true,
                 architectures: snapshot.architectures(),
             })

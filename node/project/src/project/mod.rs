@@ -16,6 +16,7 @@ mod images;
 mod jobs;
 mod lans;
 mod lasting;
+mod local_docker;
 mod losses;
 mod plan;
 mod request;

@@ -126,6 +126,7 @@ impl<'a> Plan<'a> {
         plan.add_deployments(api, out).await?;
         plan.find_docker_project(api, project, flags, out).await?;
         plan.check_data(api, project, flags, out).await?;
+        plan.refuse_unseen_volumes(api, &project.name, flags, out).await?;
         plan.find_docker_volumes(api, project, flags, out).await?;
         plan.scan_paths(api, out).await?;
         if !flags.skip_images {
