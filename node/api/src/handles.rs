@@ -218,6 +218,8 @@ handles! {
     trait VolumeApi {
         /// Makes a volume at a site from the one of this site's Docker.
         fn copy_from_docker(&self, source: String, name: String, site: Option<SiteId>) -> Pending<Receiver<ExecOutput>>;
+        /// Finds out whether that copy would be whole.
+        fn check_copy_from_docker(&self, source: String, site: Option<SiteId>) -> Pending<Receiver<ExecOutput>>;
         fn list(&self, tenant: Option<TenantName>) -> Pending<VolumeList>;
         /// Moves a volume from the first site to the second.
         fn move_to(&self, tenant: Option<TenantName>, sites: (SiteId, SiteId), name: String) -> Pending<()>;

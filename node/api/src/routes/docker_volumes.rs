@@ -40,6 +40,9 @@ struct CopyPlace {
     site: Option<String>,
     /// The volume's name in Docker, if that is another.
     from: Option<String>,
+    /// Only check that the copy would be whole, also while containers use the volume.
+    #[serde(default)]
+    dry_run: bool,
 }
 
 #[derive(Deserialize, IntoParams)]
@@ -85,7 +88,11 @@ async fn copy_docker_volume(
         None => None,
     };
     let source = at.from.unwrap_or_else(|| name.clone());
-    session(&api, futures::stream::empty().boxed(), |_| api.site.volumes.copy_from_docker(source, name, site)).await
+    session(&api, futures::stream::empty().boxed(), |_| match at.dry_run {
+        true => api.site.volumes.check_copy_from_docker(source, site),
+        false => api.site.volumes.copy_from_docker(source, name, site),
+    })
+    .await
 }
 
 /// List the containers that this site's Docker runs for the project of Docker Compose with this name.

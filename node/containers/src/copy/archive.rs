@@ -2,15 +2,16 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
+use std::fs::FileType;
 use std::io::{self, Read, Write};
 use std::mem::ManuallyDrop;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use godwit_oci::remount::CONTENT;
 use tar::{Archive, Builder, EntryType, Header};
 
-use super::tree::{FileAttributes, FileTree, naming};
+use super::tree::{FileAttributes, FileTree, TreeEntry, naming};
 use super::xattrs::Xattrs;
 
 /// The most bytes of an entry's headers, which `tar` holds in memory.
@@ -22,27 +23,28 @@ pub const END: [u8; 1024] = [0; 1024];
 /// The reader of an archive, which decides what the archive may hold and lack.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Recipient {
-    /// Any copy. It reads no hard links, and does without the extended attributes that are not copied.
+    /// Any copy. It reads no hard links and no FIFOs.
     Copy,
-    /// An import that is to replace the original. An extended attribute that would be lost is an error.
-    Import {
-        /// Whether the importing site sets any. One of 0.4.0 passes over them.
-        sets_xattrs: bool,
-    },
+    /// An import that is to replace the original. It lacks only sockets, and anything else that it would lose is an error.
+    Import,
 }
 
-impl Recipient {
-    fn check(self, xattrs: &Xattrs, left_out: Option<String>) -> io::Result<()> {
-        match (self, left_out) {
-            (Self::Import { .. }, Some(name)) => {
-                Err(io::Error::other(format!("the attribute {name} cannot be copied")))
-            }
-            (Self::Import { sets_xattrs: false }, None) if !xattrs.is_empty() => Err(io::Error::other(
-                "it has extended attributes or an ACL, which the service's site keeps only from Godwit 0.5.0 on",
-            )),
-            _ => Ok(()),
-        }
+fn is_no_socket(kind: &FileType) -> bool {
+    !kind.is_socket()
+}
+
+/// The extended attributes of an entry that an import can make.
+fn importable(entry: &TreeEntry) -> io::Result<Xattrs> {
+    let (kind, xattrs) = (entry.metadata.file_type(), entry.xattrs()?);
+    if kind.is_char_device() || kind.is_block_device() {
+        return Err(io::Error::other("a device cannot be copied"));
     }
+    xattrs.check().map(|()| xattrs)
+}
+
+/// Fails where packing the tree for an import would, and reads no content.
+pub fn check_import(tree: &FileTree<'_>) -> io::Result<()> {
+    tree.walk(Path::new(""), &[], is_no_socket, |_, entry| importable(entry).map(drop)).map(drop)
 }
 
 /// Returns the first few entries that are left out: devices, sockets, FIFOs, and the kernel's files.
@@ -56,14 +58,13 @@ pub fn pack_entries(tree: &FileTree<'_>, output: &mut dyn Write, recipient: Reci
     tree.find(top)?.ok_or(rustix::io::Errno::NOENT)?;
     // A builder that is dropped ends its archive, which would then pass as complete.
     let mut builder = ManuallyDrop::new(Builder::new(output));
-    let skipped = tree.walk(top, &[], |path, entry| {
+    let is_import = recipient == Recipient::Import;
+    let takes: fn(&FileType) -> bool = if is_import { is_no_socket } else { |_| false };
+    let skipped = tree.walk(top, &[], takes, |path, entry| {
         let name: PathBuf = Path::new(CONTENT).iter().chain(path).collect();
         let mut header = Header::new_gnu();
         header.set_metadata(&entry.metadata);
-        if entry.metadata.is_symlink() {
-            return append_symlink(&mut *builder, &mut header, &name, &entry.link()?);
-        }
-        if recipient != Recipient::Copy && entry.metadata.is_file() && entry.metadata.nlink() > 1 {
+        if is_import && !entry.metadata.is_dir() && entry.metadata.nlink() > 1 {
             let first = first_names.entry((entry.metadata.dev(), entry.metadata.ino())).or_insert_with(|| name.clone());
             if *first != name {
                 header.set_entry_type(EntryType::Link);
@@ -71,10 +72,12 @@ pub fn pack_entries(tree: &FileTree<'_>, output: &mut dyn Write, recipient: Reci
                 return builder.append_link(&mut header, name, first);
             }
         }
-        let (xattrs, left_out) = entry.xattrs()?;
-        recipient.check(&xattrs, left_out)?;
-        xattrs.append_to(&mut *builder)?;
-        if entry.metadata.is_dir() {
+        let xattrs = if is_import { importable(entry)? } else { entry.xattrs()? };
+        xattrs.append_to(&mut *builder, entry.attributes())?;
+        if entry.metadata.is_symlink() {
+            return append_symlink(&mut *builder, &mut header, &name, &entry.link()?);
+        }
+        if !entry.metadata.is_file() {
             return builder.append_data(&mut header, name, io::empty());
         }
         let mut content = entry.open(false)?.take(entry.metadata.len());
@@ -151,10 +154,13 @@ pub(super) fn below_top(name: &Path) -> PathBuf {
     name.components().skip(1).collect()
 }
 
-pub(super) fn attributes(header: &Header) -> io::Result<FileAttributes> {
-    let id = |id: u64| u32::try_from(id).map_err(io::Error::other);
+pub(super) fn attributes(entry: &mut tar::Entry<'_, impl Read>) -> io::Result<FileAttributes> {
+    let time = entry.pax_extensions()?.into_iter().flatten().flatten().find(|one| one.key_bytes() == b"mtime");
+    let fraction = time.and_then(|time| Some(time.value().ok()?.split_once('.')?.1));
+    let modified_ns = fraction.and_then(|digits| format!("{digits:0<9.9}").parse().ok()).unwrap_or(0);
+    let (header, id) = (entry.header(), |id: u64| u32::try_from(id).map_err(io::Error::other));
     let owner = (id(header.uid()?)?, id(header.gid()?)?);
-    Ok(FileAttributes { mode: header.mode()?, owner, modified: header.mtime()? })
+    Ok(FileAttributes { mode: header.mode()?, owner, modified: header.mtime()?, modified_ns })
 }
 
 /// Without `keeps_owners` an entry gets the owner of the one that it replaces, or else of its directory, and neither a setuid bit
@@ -181,12 +187,13 @@ pub(super) fn put(
     path: &Path,
     xattrs: Option<&Xattrs>,
 ) -> io::Result<Option<FileAttributes>> {
-    let (header, size, mode) = (entry.header(), entry.size(), entry.header().mode()?);
+    let (given, size) = (attributes(entry)?, entry.size());
+    let mode = given.mode;
     let attributes = match xattrs.is_some() {
-        true => attributes(header)?,
-        false => FileAttributes { mode: mode & 0o1777, owner: tree.owner_at(path)?, modified: header.mtime()? },
+        true => given,
+        false => FileAttributes { mode: mode & 0o1777, owner: tree.owner_at(path)?, ..given },
     };
-    match header.entry_type() {
+    match entry.header().entry_type() {
         EntryType::Directory if mode & 0o700 != 0o700 && !rustix::process::geteuid().is_root() => {
             return Ok(tree
                 .put_directory(path, FileAttributes { mode: 0o700, ..attributes }, None)?

@@ -25,7 +25,7 @@ const UNPACKED_MAX: u64 = 16 << 20;
 /// The least charge of an entry.
 const BLOCK: u64 = 4096;
 
-const MOUNT_POINT: FileAttributes = FileAttributes { mode: 0o755, owner: (0, 0), modified: 0 };
+const MOUNT_POINT: FileAttributes = FileAttributes::roots(0o755);
 
 /// The bytes that a container's directories have taken so far.
 #[derive(Default)]
@@ -45,7 +45,7 @@ impl Unpacked {
 pub fn pack(source: &Path, omitted: &[PathBuf], total: &mut Unpacked) -> io::Result<String> {
     source.read_dir()?;
     let mut entries = BTreeMap::new();
-    let skipped = FileTree::local(source, None)?.walk(Path::new(""), omitted, |path, entry| {
+    let skipped = FileTree::local(source, None)?.walk(Path::new(""), omitted, |_| false, |path, entry| {
         let (mut header, mut content) = (Header::new_gnu(), Vec::new());
         header.set_metadata(&entry.metadata);
         total.charge(header.size()?)?;
@@ -92,7 +92,8 @@ pub(crate) fn unpack_all(options: &RunOptions, volumes: &[String], binds: &[(Pat
 fn unpack(content: &str, place: &Path, total: &mut Unpacked) -> io::Result<FileTree<'static>> {
     let (tree, archive) = (FileTree::local(place, None)?, BASE64.decode(content.as_bytes()).map_err(io::Error::other)?);
     each_entry(&mut GzDecoder::new(&archive[..]), |entry, _| {
-        let (path, size, given) = (below_top(&entry.path()?), entry.size(), attributes(entry.header())?);
+        let given = attributes(entry)?;
+        let (path, size) = (below_top(&entry.path()?), entry.size());
         let kept = FileAttributes { mode: given.mode & 0o777, modified: now().0 / 1000, ..given };
         total.charge(size)?;
         match entry.header().entry_type() {

@@ -13,9 +13,10 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
+use std::fs::FileType;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use godwit_oci::remount::CONTENT;
@@ -58,7 +59,8 @@ enum FileContent {
     /// Its size and its hash.
     File(u64, String),
     Link(RawPath),
-    /// A socket, FIFO or device in the volume.
+    Fifo,
+    /// A socket or device in the volume.
     Special,
 }
 
@@ -122,6 +124,7 @@ fn content_of(tree: &FileTree<'_>, entry: &TreeEntry) -> io::Result<FileContent>
         its if its.is_dir() => FileContent::Directory,
         its if its.is_symlink() => FileContent::Link(RawPath(entry.link()?)),
         its if its.is_file() => FileContent::File(its.len(), tree.hash(entry)?.to_string()),
+        its if its.file_type().is_fifo() => FileContent::Fifo,
         _ => FileContent::Special,
     })
 }
@@ -153,13 +156,23 @@ impl Manifest {
             return Ok((manifest, Vec::new()));
         }
         let tree = FileTree::local(source, None)?;
-        let skipped = tree.walk(Path::new(""), nested, |path, entry| {
+        // A FIFO that is bound by itself has its other end on the host.
+        let has_directory = tree.find(Path::new(""))?.is_some_and(|top| top.metadata.is_dir());
+        let takes: fn(&FileType) -> bool = if has_directory { FileType::is_fifo } else { |_| false };
+        let skipped = tree.walk(Path::new(""), nested, takes, |path, entry| {
             manifest.entries.insert(RawPath(path.to_owned()), (content_of(&tree, entry)?, entry.attributes()));
-            let xattrs = Some(entry.xattrs()?.0).filter(|xattrs| !xattrs.is_empty());
-            manifest.xattrs.extend(xattrs.map(|xattrs| (RawPath(path.to_owned()), xattrs)));
+            let xattrs = entry.xattrs()?;
+            xattrs.check()?;
+            manifest.xattrs.extend((!xattrs.is_empty()).then(|| (RawPath(path.to_owned()), xattrs)));
             Ok(())
         })?;
         Ok((manifest, skipped))
+    }
+
+    /// An entry that a site of 0.4.0 cannot make: one with extended attributes, or a FIFO.
+    pub fn beyond_old_sites(&self) -> Option<&RawPath> {
+        let mut fifos = self.entries.iter().filter(|(_, (content, _))| *content == FileContent::Fifo);
+        self.xattrs.keys().next().or_else(|| fifos.next().map(|(path, _)| path))
     }
 
     /// Writes the input of [`fill`]. The site names the needed files, and gets only those of the manifest.
@@ -212,7 +225,7 @@ pub fn fill(volume: &FileRoot, input: &mut dyn BufRead, bytes_max: u64, budget: 
     }
     steps.carry_out(&volume.entry(CONTENT, budget)?.locked(), &host, input)?;
     let (record, json) = (volume.entry(APPLIED, budget)?.locked(), serde_json::to_vec(&host)?);
-    let attributes = FileAttributes { mode: 0o600, owner: (0, 0), modified: godwit_options::clock::system().0 / 1000 };
+    let attributes = FileAttributes { modified: godwit_options::clock::system().0 / 1000, ..FileAttributes::roots(0o600) };
     record.put_file(Path::new(""), (&mut &json[..], json.len() as u64), attributes, None, |_| record.sync())?;
     volume.directory.sync_all().map(|()| steps.plan)
 }
@@ -230,7 +243,7 @@ impl FillSteps {
         }
         let may_spare = !host.is_read_only || host.entries.is_empty();
         if host.entries.is_empty() && !host.nested.contains(&top) {
-            let empty = (FileContent::Directory, FileAttributes { mode: 0o755, owner: (0, 0), modified: 0 });
+            let empty = (FileContent::Directory, FileAttributes::roots(0o755));
             let entry = last.entries.get(&top).cloned().unwrap_or(empty);
             if entry.0 != FileContent::Directory {
                 return Err(io::Error::other("the file is gone from the host; `godwit cp` fetches it"));
@@ -266,7 +279,7 @@ impl FillSteps {
             }
             Ok(())
         };
-        tree.walk(&nested.0, &[], visit).map(drop)
+        tree.walk(&nested.0, &[], |_| false, visit).map(drop)
     }
 
     fn add(&mut self, tree: &FileTree<'_>, path: &RawPath, host: &Manifest, last: &Manifest) -> io::Result<()> {
@@ -339,17 +352,19 @@ impl FillSteps {
                         if got.to_string() == *hash { expect(path, seen) } else { Err(changed()) }
                     })
                 }
-                Some(FileContent::Special) => Err(io::Error::other("devices, sockets and FIFOs are not copied")),
+                Some(FileContent::Fifo) => expect(path, seen).and_then(|()| tree.put_fifo(path, *attributes, xattrs)),
+                Some(FileContent::Special) => Err(io::Error::other("devices and sockets are not copied")),
             }
             .map_err(naming(path))?;
         }
-        Ok(())
+        let mut made = self.writes.iter().filter(|(_, (content, ..))| *content == Some(FileContent::Directory));
+        made.try_for_each(|(path, (_, attributes, _))| tree.date_directory(&path.0, *attributes))
     }
 }
 
 fn is_empty_directory(tree: &FileTree<'_>, path: &RawPath) -> io::Result<bool> {
     let mut is_empty = true;
-    let skipped = tree.walk(&path.0, &[], |at, entry| {
+    let skipped = tree.walk(&path.0, &[], |_| false, |at, entry| {
         is_empty &= at == path.0 && entry.metadata.is_dir();
         Ok(())
     })?;

@@ -1,7 +1,7 @@
 //! Copies files into and out of trees that an untrusted process changes meanwhile. The command line and the daemon share it.
 //! All calls block.
 //!
-//! Invariant: no link below a tree's top is followed, and only directories, regular files and symbolic links are opened or made.
+//! Invariant: no link below a tree's top is followed, only directories and regular files are opened, and no device is made.
 
 pub mod archive;
 pub mod directories;
@@ -15,3 +15,6 @@ pub mod volume;
 mod xattrs;
 
 pub use tree::{Budget, FileRoot, FileTree};
+
+/// The rules that came with the first release which sets extended attributes, FIFOs and exact times.
+pub const WHOLE_COPY_RULES: u16 = 6;

@@ -61,7 +61,7 @@ fn a_fill_copies_the_hosts_changes_and_keeps_the_containers() {
         ("rm -r h/d h/a; echo 2 >h/d; mkdir h/a", "a d", "cat c/a c/d/b", "1 1"),
         ("rm -r h/d h/a c/d c/a; echo 2 >h/d; mkdir h/a; echo 3 >h/a/x", "", "cat c/d c/a/x", "2 3"),
         ("echo 2 >h/a; chmod 600 c/a; chmod 750 h/d/b", "", "stat -c %a c/a c/d/b", "600 750"),
-        ("ln -s ../outside h/l; mkfifo h/p", "", "readlink c/l; ls c/", "../outside a d l"),
+        ("ln -s ../outside h/l; mkfifo h/p", "", "readlink c/l; test -p c/p; ls c/", "../outside a d l p"),
         ("echo 2 >h/$(printf '\\377')", "", "cat c/$(printf '\\377')", "2"),
         ("echo 2 >h/d/n; rm -r c/d; ln -s $PWD/outside c/d", "d/n", "ls outside", ""),
     ];
@@ -211,7 +211,7 @@ fn extended_attributes_and_acls_survive_each_kind_of_copy() {
     xattr::set(at("h").join(&long), "system.posix_acl_access", &acl()).unwrap();
     xattr::set(at("h/d"), "system.posix_acl_default", &acl()).unwrap();
     let listing =
-        |top: &str| [long.as_str(), "d", "d/plain"].map(|path| xattrs::Xattrs::read(&at(top).join(path)).unwrap().0);
+        |top: &str| [long.as_str(), "d", "d/plain"].map(|path| xattrs::Xattrs::read(&at(top).join(path)).unwrap());
 
     let (host, mut packed) = (FileTree::local(&at("h"), None).unwrap(), Vec::new());
     archive::pack(&host, &mut packed).unwrap();
@@ -224,5 +224,32 @@ fn extended_attributes_and_acls_survive_each_kind_of_copy() {
         assert_eq!(listing(top), listing("h"), "{top}");
     }
     assert_eq!(listing("outside")[..2], listing("h")[..2]);
-    archive::pack_entries(&host, &mut io::sink(), archive::Recipient::Import { sets_xattrs: false }).unwrap_err();
+    assert!(Manifest::scan(&at("h"), &[]).unwrap().0.beyond_old_sites().is_some());
+}
+
+#[test]
+fn an_import_and_a_fill_keep_fifos_and_the_exact_time_of_every_entry() {
+    let scene = Scene::new(
+        "mkdir -p h/d; echo 1 >h/d/a; ln -s d/a h/l; mkfifo -m 620 h/p; touch -d @7.000000008 h/d/a
+         touch -hd @1000.5 h/l; touch -d @2000.123456789 h/p h/d h; tar --format=pax -cf a.tar -C h .",
+    );
+    let (host, mut packed) = (FileTree::local(&scene.0.path().join("h"), None).unwrap(), Vec::new());
+    archive::check_import(&host).unwrap();
+    archive::pack_entries(&host, &mut packed, archive::Recipient::Import).unwrap();
+    packed.extend(archive::END);
+    let staged = volume::StagedVolume::create(&scene.0.path().join("v/whole")).unwrap();
+    staged.import(&mut &packed[..], false, UNLIMITED).unwrap();
+    scene.import(false).unwrap();
+    scene.fill_after("");
+    let listing = |top: &str| scene.run(&format!("find {top} -printf '%P %y %m %T@\\n' | sort"));
+    for top in ["v/whole", "v/new", "v/content"] {
+        assert_eq!(listing(top), listing("h"), "{top}");
+    }
+}
+
+#[test]
+fn an_archive_with_a_trusted_attribute_leaves_no_volume() {
+    let scene = Scene::new("echo 1 >f; tar --format=pax --pax-option=SCHILY.xattr.trusted.mark:=1 -cf a.tar f");
+    assert!(scene.import(false).unwrap_err().to_string().contains("trusted.mark cannot be copied"));
+    assert_eq!(scene.run("ls -A v"), "");
 }

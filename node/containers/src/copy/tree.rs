@@ -1,18 +1,17 @@
 //! Reads and writes the entries of a tree relative to descriptors, with `openat2`.
 
 use std::ffi::{OsStr, OsString};
-use std::fs::{self, File, Metadata, Permissions};
+use std::fs::{self, File, FileType, Metadata, Permissions};
 use std::io::{self, Read, Seek};
 use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStringExt;
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
 use std::path::{Component, Path, PathBuf};
-use std::time::{Duration, UNIX_EPOCH};
 
 use godwit_oci::remount::CONTENT;
 use nix::sys::statfs::{self, fstatfs};
 use rustix::fs::{
-    AtFlags, Mode, OFlags, ResolveFlags, mkdirat, openat, openat2, readlinkat, renameat, symlinkat, unlinkat,
+    AtFlags, CWD, Mode, OFlags, ResolveFlags, Timespec, Timestamps, UTIME_OMIT, mkdirat, mknodat, openat, openat2, readlinkat, renameat, symlinkat, unlinkat, utimensat,
 };
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
@@ -83,6 +82,9 @@ pub(super) struct FileAttributes {
     pub owner: (u32, u32),
     /// In seconds since 1970.
     pub modified: u64,
+    /// The fraction of that second. Its name in a manifest is short, because that has a bound.
+    #[serde(default, rename = "ns")]
+    pub modified_ns: u32,
 }
 
 impl FileRoot {
@@ -200,12 +202,13 @@ impl TreeEntry {
             mode: its.mode() & 0o7777,
             owner: (its.uid(), its.gid()),
             modified: its.mtime().try_into().unwrap_or(0),
+            modified_ns: its.mtime_nsec().try_into().unwrap_or(0),
         }
     }
 
-    /// See [`Xattrs::read`]. A symbolic link has none that are copied.
-    pub fn xattrs(&self) -> io::Result<(Xattrs, Option<String>)> {
-        if self.metadata.is_symlink() { Ok(Default::default()) } else { Xattrs::read(&reopened(&self.handle)) }
+    /// A symbolic link has none that are copied.
+    pub fn xattrs(&self) -> io::Result<Xattrs> {
+        if self.metadata.is_symlink() { Ok(Xattrs::default()) } else { Xattrs::read(&reopened(&self.handle)) }
     }
 
     pub fn set_attributes(&self, attributes: FileAttributes, xattrs: Option<&Xattrs>) -> io::Result<()> {
@@ -214,6 +217,11 @@ impl TreeEntry {
 }
 
 impl FileAttributes {
+    /// The attributes of an entry of root's that has no time.
+    pub const fn roots(mode: u32) -> Self {
+        Self { mode, owner: (0, 0), modified: 0, modified_ns: 0 }
+    }
+
     /// Sets the mode, any extended attributes, and as root the owner. The owner comes first, since its change clears capabilities.
     fn set_on(self, file: &File, xattrs: Option<&Xattrs>) -> io::Result<()> {
         if rustix::process::geteuid().is_root() {
@@ -227,9 +235,15 @@ impl FileAttributes {
         fs::set_permissions(reopened(file), Permissions::from_mode(self.mode & 0o7777))
     }
 
+    /// Also sets the time of a symbolic link itself, at which the descriptor's path ends.
+    fn set_time(self, file: &File) -> io::Result<()> {
+        let last_modification = Timespec { tv_sec: self.modified.try_into().unwrap_or(0), tv_nsec: self.modified_ns.into() };
+        let times = Timestamps { last_access: Timespec { tv_sec: 0, tv_nsec: UTIME_OMIT }, last_modification };
+        Ok(utimensat(CWD, reopened(file), &times, AtFlags::empty())?)
+    }
+
     fn finish(self, file: &File, xattrs: Option<&Xattrs>) -> io::Result<()> {
-        file.set_modified(UNIX_EPOCH.checked_add(Duration::from_secs(self.modified)).unwrap_or(UNIX_EPOCH))?;
-        self.set_on(file, xattrs)
+        self.set_time(file).and_then(|()| self.set_on(file, xattrs))
     }
 }
 
@@ -270,11 +284,12 @@ impl FileTree<'_> {
     }
 
     /// Visits the entries from a path down, each directory before its content, except those from the `omitted` paths down.
-    /// Returns the first few that cannot be copied.
+    /// Of the FIFOs, devices and sockets it visits those that it `takes`, and returns the first few others.
     pub(super) fn walk(
         &self,
         from: &Path,
         omitted: &[PathBuf],
+        takes: fn(&FileType) -> bool,
         mut visit: impl FnMut(&Path, &TreeEntry) -> io::Result<()>,
     ) -> io::Result<Vec<PathBuf>> {
         let (mut open, mut skipped) = (Vec::<(PathBuf, fs::ReadDir)>::new(), Vec::new());
@@ -283,7 +298,7 @@ impl FileTree<'_> {
                 return Ok(None);
             };
             let kind = entry.metadata.file_type();
-            if !(kind.is_dir() || kind.is_file() || kind.is_symlink()) || refuse_kernels(&entry.handle).is_err() {
+            if !(kind.is_dir() || kind.is_file() || kind.is_symlink() || takes(&kind)) || refuse_kernels(&entry.handle).is_err() {
                 skipped.extend((skipped.len() < 100).then(|| path.to_owned()));
                 return Ok(None);
             }
@@ -345,8 +360,24 @@ impl FileTree<'_> {
         }
         self.replace(path, |above, name| {
             symlinkat(target, above, name)?;
-            attributes.set_on(&beneath(above, name, OFlags::NOFOLLOW)?, None).map(|()| true)
+            attributes.finish(&beneath(above, name, OFlags::NOFOLLOW)?, None).map(|()| true)
         })
+    }
+
+    pub(super) fn put_fifo(&self, path: &Path, attributes: FileAttributes, xattrs: Option<&Xattrs>) -> io::Result<()> {
+        if self.is_mounted(path)? || path.as_os_str().is_empty() {
+            return Err(io::Error::other("a FIFO is copied only within a directory"));
+        }
+        self.replace(path, |above, name| {
+            mknodat(above, name, rustix::fs::FileType::Fifo, Mode::RUSR | Mode::WUSR, 0)?;
+            attributes.finish(&beneath(above, name, OFlags::NOFOLLOW)?, xattrs).map(|()| true)
+        })
+    }
+
+    /// Gives a directory its time, which each new entry in it has changed.
+    pub(super) fn date_directory(&self, path: &Path, attributes: FileAttributes) -> io::Result<()> {
+        let found = self.find(path)?.filter(|found| found.metadata.is_dir());
+        found.map_or(Ok(()), |found| attributes.set_time(&found.handle))
     }
 
     /// Gives a file or a symbolic link of the tree a further name.

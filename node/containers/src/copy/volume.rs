@@ -2,6 +2,7 @@
 //!
 //! Invariant: a converted archive gets its end marker only if its source was whole, and a volume gets its name only after that.
 
+use std::collections::BTreeMap;
 use std::fs::{DirBuilder, File};
 use std::io::{self, Read, Write};
 use std::mem::ManuallyDrop;
@@ -21,14 +22,14 @@ use super::xattrs::Xattrs;
 const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 
 /// The attributes of a directory that has no entry of its own.
-const IMPLIED: FileAttributes = FileAttributes { mode: 0o755, owner: (0, 0), modified: 0 };
+const IMPLIED: FileAttributes = FileAttributes::roots(0o755);
 
 /// Turns a site's archive into one whose names are relative to the volume's top.
 pub fn to_user(input: &mut dyn Read, output: &mut dyn Write) -> io::Result<()> {
     convert(input, output, (1, "."), &|_| ())
 }
 
-/// Turns a user's archive, which may be compressed with gzip, into a site's. Devices and FIFOs go to `skipped`.
+/// Turns a user's archive, which may be compressed with gzip, into a site's. Devices go to `skipped`.
 pub fn from_user(input: &mut dyn Read, output: &mut dyn Write, skipped: &dyn Fn(&Path)) -> io::Result<()> {
     let mut magic = [0; 2];
     let converted = input.read_exact(&mut magic).and_then(|()| {
@@ -64,11 +65,11 @@ fn convert(
         let written = entry.path()?.into_owned();
         match entry.header().entry_type() {
             EntryType::XGlobalHeader => {}
-            EntryType::Char | EntryType::Block | EntryType::Fifo => skipped(&written),
+            EntryType::Char | EntryType::Block => skipped(&written),
             _ => {
                 let (mut header, name) = (plain_header(entry).map_err(naming(&written))?, renamed(&written)?);
                 let link = entry.link_name()?.unwrap_or_default().into_owned();
-                xattrs.append_to(&mut *builder)?;
+                xattrs.append_to(&mut *builder, archive::attributes(entry)?)?;
                 match header.entry_type() {
                     EntryType::Directory => builder.append_data(&mut header, name, io::empty())?,
                     _ if name == Path::new(top) => {
@@ -109,8 +110,8 @@ fn plain_header(entry: &mut Entry<'_, impl Read>) -> io::Result<Header> {
     let kind = match old.entry_type() {
         EntryType::Regular if entry.path_bytes().ends_with(b"/") => EntryType::Directory,
         EntryType::Regular | EntryType::Continuous | EntryType::GNUSparse => EntryType::Regular,
-        kind @ (EntryType::Directory | EntryType::Symlink | EntryType::Link) => kind,
-        _ => return Err(io::Error::other("it is no directory, regular file or link")),
+        kind @ (EntryType::Directory | EntryType::Symlink | EntryType::Link | EntryType::Fifo) => kind,
+        _ => return Err(io::Error::other("it is no directory, regular file, link or FIFO")),
     };
     header.set_entry_type(kind);
     header.set_size(if kind.is_file() { entry.size() } else { 0 });
@@ -144,10 +145,16 @@ impl StagedVolume {
     pub fn import(&self, input: &mut dyn Read, replaces: bool, budget: Budget<'_>) -> io::Result<()> {
         let tree = FileRoot::open(&self.directory, false)?.entry(CONTENT, budget)?;
         tree.put_directory(Path::new(""), IMPLIED, None)?;
+        let mut directories = BTreeMap::new();
         each_entry(input, |entry, xattrs| {
             let path = archive::below_top(&entry.path()?);
-            put(entry, &tree, &path, xattrs).map_err(naming(&path))
+            put(entry, &tree, &path, xattrs).map_err(naming(&path))?;
+            if entry.header().entry_type().is_dir() {
+                directories.insert(path, archive::attributes(entry)?);
+            }
+            Ok(())
         })?;
+        directories.iter().try_for_each(|(path, attributes)| tree.date_directory(path, *attributes))?;
         tree.sync()?;
         let rename = |from: &Path, to: &Path| renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE);
         let kept = self.directory.with_file_name(&self.name);
@@ -171,7 +178,7 @@ impl Drop for StagedVolume {
     }
 }
 
-/// Unlike a copy, an archive may have hard links, and may list a directory after its content or not at all.
+/// Unlike a copy, an archive may have hard links and FIFOs, and may list a directory after its content or not at all.
 fn put(entry: &mut Entry<'_, impl Read>, tree: &FileTree<'_>, path: &Path, xattrs: &Xattrs) -> io::Result<()> {
     if path.components().count() > DEPTH_MAX {
         return Err(io::Error::other(format!("directories are nested more than {DEPTH_MAX} deep")));
@@ -182,7 +189,8 @@ fn put(entry: &mut Entry<'_, impl Read>, tree: &FileTree<'_>, path: &Path, xattr
         tree.put_directory(&above, IMPLIED, None)?;
     }
     match (entry.header().entry_type(), tree.find(path)?.filter(|found| found.metadata.is_dir())) {
-        (EntryType::Directory, Some(found)) => found.set_attributes(archive::attributes(entry.header())?, Some(xattrs)),
+        (EntryType::Directory, Some(found)) => found.set_attributes(archive::attributes(entry)?, Some(xattrs)),
+        (EntryType::Fifo, _) => tree.put_fifo(path, archive::attributes(entry)?, Some(xattrs)),
         (EntryType::Link, _) => tree.put_hard_link(path, &archive::below_top(&entry.link_name()?.unwrap_or_default())),
         _ => archive::put(entry, tree, path, Some(xattrs)).map(drop),
     }

@@ -19,7 +19,8 @@ use godwit_config::storage::layout::ENGINE;
 use godwit_containers::ErrorKind;
 use godwit_containers::containers::{DiskOps, kept_volumes_dir};
 use godwit_containers::copy::volume::StagedVolume;
-use godwit_containers::copy::{Budget, FileRoot, archive, fill, lineage};
+use godwit_containers::copy::{Budget, FileRoot, WHOLE_COPY_RULES, archive, fill, lineage};
+use godwit_options::clock::now;
 use godwit_options::{is_path_volume, is_unnamed_of, is_volume_name};
 use godwit_protocol::ContainerId;
 use godwit_protocol::operator::Home;
@@ -101,6 +102,7 @@ impl Commands {
         action: FileAction,
         input: mpsc::Receiver<ExecInput>,
     ) -> Result<mpsc::Receiver<ExecOutput>, ApiProblem> {
+        let keeps_attributes = matches!(action, FileAction::Import { .. } | FileAction::Write { keep_owners: true, .. });
         let (target, operation) = match target {
             CopyTarget::Container(id) => (Target::Container(id), Operation::Copy(None, action)),
             CopyTarget::Volume { name, tenant, site } => {
@@ -111,7 +113,29 @@ impl Commands {
                 }
             }
         };
+        if keeps_attributes {
+            self.check_keeps_attributes(target).await?;
+        }
         self.session(target, caller, operation, input).await
+    }
+
+    /// Declines a site of 0.4.0, which would drop extended attributes, ACLs and the fractions of times without a word.
+    pub(super) async fn check_keeps_attributes(&self, target: Target) -> Result<(), ApiProblem> {
+        let site = match target {
+            Target::Container(id) => self.context.ledger.borrow().container(&id).map(|known| known.owner),
+            Target::Site(site) => Some(site),
+            Target::ThisSite => None,
+        };
+        // The session itself reports a site that does not answer.
+        let Some(site) = site.filter(|site| *site != self.context.me && !self.context.net.is_silent(site)) else {
+            return Ok(());
+        };
+        if self.event_loop.core(move |core| core.site.is_ready_for(now(), &site, WHOLE_COPY_RULES)).await? {
+            return Ok(());
+        }
+        let name = self.context.name_of(&site);
+        let error = format!("{name} has not announced Godwit 0.5.0, before which a copy loses attributes and ACLs");
+        Err(ApiProblem::new(Kind::Conflict, error).remedy("upgrade that site, or choose another"))
     }
 
     /// The owner's side, for a container or one of its named volumes.

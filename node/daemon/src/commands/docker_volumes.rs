@@ -9,6 +9,7 @@ use std::sync::Arc;
 use godwit_api::application::CopyTarget;
 use godwit_api::caller::Caller;
 use godwit_api::error::{ApiProblem, Kind};
+use godwit_api::operation::Target;
 use godwit_api::view::{Base64, DockerVolumeView, ExecInput, ExecOutput, FileAction, is_anonymous_in_docker};
 use godwit_config::storage::layout::FROM_DOCKER;
 use godwit_containers::config::EngineKind;
@@ -16,7 +17,6 @@ use godwit_containers::copy::FileTree;
 use godwit_containers::copy::archive::{self, Recipient};
 use godwit_containers::engine::docker::NamedVolume;
 use godwit_file::WriteOptions;
-use godwit_options::clock::now;
 use godwit_options::{is_path_volume, is_volume_name};
 use godwit_protocol::SiteId;
 use tokio::sync::mpsc;
@@ -30,9 +30,6 @@ const QUEUE_MAX: usize = 16;
 
 /// The bytes between two reports of progress.
 const REPORT_BYTES: u64 = 1 << 20;
-
-/// The rules that came with the first release which imports extended attributes.
-const XATTR_RULES: u16 = 6;
 
 impl Commands {
     pub(super) async fn docker_volume(&self, name: &str) -> Result<DockerVolumeView, ApiProblem> {
@@ -70,18 +67,12 @@ impl Commands {
         caller: Caller,
     ) -> Result<mpsc::Receiver<ExecOutput>, ApiProblem> {
         let directory = PathBuf::from(self.docker_volume(&source).await?.source(&source)?);
-        let other = site.filter(|site| *site != self.context.me);
-        let sets_xattrs = self
-            .event_loop
-            .core(move |core| other.is_none_or(|site| core.site.is_ready_for(now(), &site, XATTR_RULES)))
-            .await?;
         let ((archive, input), (reports, output)) = (mpsc::channel(QUEUE_MAX), mpsc::channel(QUEUE_MAX));
         let target = CopyTarget::Volume { name, tenant: None, site };
         let import = Arc::clone(&self).copy(target, caller, FileAction::Import { replace: false }, input).await?;
         let writer = ArchiveWriter {
             archive,
             reports: reports.clone(),
-            recipient: Recipient::Import { sets_xattrs },
             done: 0,
             total: 0,
         };
@@ -92,6 +83,30 @@ impl Commands {
                 Err(problem) => ExecOutput::Error { problem },
             };
             drop(reports.send(last).await);
+        });
+        Ok(output)
+    }
+
+    /// Starts the checks of a copy, for a volume that containers may still use. The output has only their outcome.
+    pub(crate) async fn check_copy_from_docker(
+        self: Arc<Self>,
+        source: String,
+        site: Option<SiteId>,
+    ) -> Result<mpsc::Receiver<ExecOutput>, ApiProblem> {
+        let volume = DockerVolumeView { users: Vec::new(), ..self.docker_volume(&source).await? };
+        let directory = PathBuf::from(volume.source(&source)?);
+        self.check_keeps_attributes(site.map_or(Target::ThisSite, Target::Site)).await?;
+        let (report, output) = mpsc::channel(1);
+        tokio::task::spawn_blocking(move || {
+            let last = match FileTree::local(&directory, None).and_then(|tree| archive::check_import(&tree)) {
+                Ok(()) => ExecOutput::Exit { code: 0 },
+                Err(error) => {
+                    let remedy = format!("correct that in {}", directory.display());
+                    let reason = error.to_string().replace(char::is_control, "?");
+                    ExecOutput::Error { problem: ApiProblem::new(Kind::Conflict, reason).remedy(remedy) }
+                }
+            };
+            drop(report.try_send(last));
         });
         Ok(output)
     }
@@ -136,16 +151,15 @@ async fn ending(mut import: mpsc::Receiver<ExecOutput>) -> Result<(), ApiProblem
 struct ArchiveWriter {
     archive: mpsc::Sender<ExecInput>,
     reports: mpsc::Sender<ExecOutput>,
-    recipient: Recipient,
     done: u64,
     total: u64,
 }
 
 impl ArchiveWriter {
     fn pack(self, directory: &Path) -> io::Result<()> {
-        let (total, recipient) = (godwit_disk::measure_tree(directory).bytes, self.recipient);
+        let total = godwit_disk::measure_tree(directory).bytes;
         let mut output = BufWriter::with_capacity(CHUNK, Self { total, ..self });
-        for path in archive::pack_entries(&FileTree::local(directory, None)?, &mut output, recipient)? {
+        for path in archive::pack_entries(&FileTree::local(directory, None)?, &mut output, Recipient::Import)? {
             output.get_ref().report(ExecOutput::Stderr { data: Base64(path.display().to_string().into_bytes()) })?;
         }
         output.flush()

@@ -113,6 +113,10 @@ impl VolumeApi for Requests {
         self.run(|commands, caller| commands.copy_from_docker(source, name, site, caller))
     }
 
+    fn check_copy_from_docker(&self, source: String, site: Option<SiteId>) -> Pending<Receiver<ExecOutput>> {
+        self.run(|commands, _| commands.check_copy_from_docker(source, site))
+    }
+
     fn list(&self, tenant: Option<TenantName>) -> Pending<VolumeList> {
         self.run(|commands, caller| std::sync::Arc::clone(&commands.volumes).list(tenant, caller))
     }

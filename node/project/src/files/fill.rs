@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 use std::io::{BufRead, Write};
 use std::sync::Arc;
 
-use godwit_api::view::{Deploy, FileAction, VolumeList, VolumeView};
+use godwit_api::view::{Deploy, FileAction, SiteView, VolumeList, VolumeView};
+use godwit_containers::copy::WHOLE_COPY_RULES;
 use godwit_containers::copy::fill::{FillPlan, Manifest, RawPath, first_plan, read_line, write_line};
 use godwit_protocol::SiteId;
 use godwit_protocol::bounded::Text;
@@ -77,6 +78,7 @@ pub async fn check(api: &ApiClient, paths: &ProjectPaths, wanted: &Deploy, out: 
             let reason = format!("the container {user} uses its volume, {}", volume.name);
             return Err(path.refusal(reason, "remove that container, or deploy both with the same `--group`"));
         }
+        path.refuse_old_site(api, found, wanted).await?;
         let plan = path.compare(api, found, wanted, out).await?;
         if !plan.is_current && fill.may_send(&path, &plan, found, &list)? {
             fill.changes |= plan.changes();
@@ -157,12 +159,31 @@ impl ScannedPath {
             Manifest::scan(&volume.source, &volume.nested).map_err(|error| CliError::Input {
                 what: format!("read {}", volume.shown),
                 reason: error.to_string(),
-                remedy: "run the command as a user who can read all of it".to_owned(),
+                remedy: match error.kind() {
+                    std::io::ErrorKind::Unsupported => "correct that, or pin the container, which then uses the path itself",
+                    _ => "run the command as a user who can read all of it",
+                }
+                .to_owned(),
             })?;
         manifest.is_read_only = is_read_only_copy(&volume.name);
         let path = Self { volume: volume.clone(), manifest: Arc::new(manifest) };
         skipped.into_iter().for_each(|one| note_skipped(&path.listed(&[RawPath(one)])));
         Ok(path)
+    }
+
+    /// Declines a site of 0.4.0 for a path that it would not keep whole.
+    async fn refuse_old_site(&self, api: &ApiClient, found: Option<&VolumeView>, wanted: &Deploy) -> Result<(), CliError> {
+        let Some(entry) = self.manifest.beyond_old_sites() else { return Ok(()) };
+        let site: SiteId = match found {
+            Some(found) => found.site,
+            None => api.post(&["v1", "deployments", "site"], wanted).await?,
+        };
+        let is_old = |one: &SiteView| one.announced.as_ref().is_some_and(|its| its.newest_rules < WHOLE_COPY_RULES);
+        let sites: Vec<SiteView> = api.get(&["v1", "sites"], &[]).await?;
+        let Some(old) = sites.iter().find(|one| one.site == site && is_old(one)) else { return Ok(()) };
+        let entry = self.listed(std::slice::from_ref(entry));
+        let reason = format!("{entry} has extended attributes or is a FIFO, which {} keeps only from Godwit 0.5.0 on", old.name);
+        Err(self.refusal(reason, "upgrade that site, or run the container at another"))
     }
 
     async fn compare(

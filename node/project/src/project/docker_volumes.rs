@@ -141,7 +141,16 @@ impl Step<'_> {
                 "Docker has a volume of that name, and the service's site has not proved to be your operator's";
             return obstructed(reason.to_owned(), "run the service at one of your sites first");
         }
-        Ok(volume.source(source).map_or_else(InDocker::Obstructed, |_| InDocker::Copyable))
+        if let Err(problem) = volume.source(source) {
+            return Ok(InDocker::Obstructed(problem));
+        }
+        match copy(api, (name, source), site.to_string(), true, |_| ()).await {
+            Ok(()) => Ok(InDocker::Copyable),
+            Err(CliError::Api(ApiError::Refused(problem))) if problem.kind == Kind::Conflict => {
+                Ok(InDocker::Obstructed(problem))
+            }
+            Err(error) => Err(of_service(self.service, error)),
+        }
     }
 
     fn decide(
@@ -197,7 +206,7 @@ impl Step<'_> {
             out.remark(&task);
             let bar = out.progress(&task);
             let copied =
-                copy(api, (&name, &source), site, |[done, total]| measure_bytes(&bar, &task, done, total)).await;
+                copy(api, (&name, &source), site, false, |[done, total]| measure_bytes(&bar, &task, done, total)).await;
             bar.finish_and_clear();
             copied.map_err(|error| {
                 let remedy = error.remedy().unwrap_or_else(|| "apply the file again".to_owned());
@@ -213,9 +222,11 @@ async fn copy(
     api: &ApiClient,
     (name, source): Names<'_>,
     site: String,
+    only_checks: bool,
     show: impl Fn([u64; 2]),
 ) -> Result<(), CliError> {
-    let (path, query) = (["v1", "volumes", name, "docker"], [("site", site), ("from", source.to_owned())]);
+    let path = ["v1", "volumes", name, "docker"];
+    let query = [("site", site), ("from", source.to_owned()), ("dry_run", only_checks.to_string())];
     let mut output = api.exchange_lines::<ExecOutput>(&path, &query, "".into(), "progress").await?;
     while let Some(Ok(item)) = output.next().await {
         match item {
