@@ -13,7 +13,7 @@ use crate::{backup, cleanup, compose, compose_keys, docker_api, endings, failure
 
 /// A test with its name, for a mesh without containers. One that injects a fault is the last of its list, because failed
 /// dumps and restores are excused from then on.
-type Scenario = (&'static str, fn(&Mesh) -> Result<()>);
+pub type Scenario = (&'static str, fn(&Mesh) -> Result<()>);
 
 /// For four sites with Docker.
 const MOVES: &[Scenario] = &[
@@ -70,12 +70,17 @@ pub fn all_pass(cases: impl IntoIterator<Item = Result<()>>) -> Result<()> {
     Ok(())
 }
 
-fn play(scenarios: &[Scenario], start: fn() -> Result<Mesh>) -> Result<()> {
+/// The scenarios of a list that `GODWIT_SCENARIO` leaves.
+pub fn chosen(scenarios: &[Scenario]) -> Result<Vec<&Scenario>> {
     let only = std::env::var("GODWIT_SCENARIO").ok();
     let is_chosen = |(name, _): &&Scenario| only.as_ref().is_none_or(|only| only == name);
-    let mut all = [MOVES, BOTH_ENGINES, ONE_SITE].into_iter().flatten();
+    let mut all = [MOVES, BOTH_ENGINES, ONE_SITE, crate::from_docker::SCENARIOS].into_iter().flatten();
     ensure!(all.any(|scenario| is_chosen(&scenario)), "GODWIT_SCENARIO names no scenario");
-    let chosen: Vec<_> = scenarios.iter().filter(is_chosen).collect();
+    Ok(scenarios.iter().filter(is_chosen).collect())
+}
+
+fn play(scenarios: &[Scenario], start: fn() -> Result<Mesh>) -> Result<()> {
+    let chosen = chosen(scenarios)?;
     if chosen.is_empty() {
         return Ok(());
     }

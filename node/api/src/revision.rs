@@ -63,7 +63,16 @@ impl RevisionDraft {
     #[doc(hidden)]
     pub fn of(container: ContainerId, base: u32, present: Deploy) -> Self {
         let (deploy, trial) = (present.clone(), TrialOptions::default());
-        Self { container, base, present, deploy, image: ImageWish::Present, allows_older: false, trial, is_dry_run: false }
+        Self {
+            container,
+            base,
+            present,
+            deploy,
+            image: ImageWish::Present,
+            allows_older: false,
+            trial,
+            is_dry_run: false,
+        }
     }
 
     /// Makes the changes that a request asks for.

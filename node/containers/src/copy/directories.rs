@@ -45,19 +45,24 @@ impl Unpacked {
 pub fn pack(source: &Path, omitted: &[PathBuf], total: &mut Unpacked) -> io::Result<String> {
     source.read_dir()?;
     let mut entries = BTreeMap::new();
-    let skipped = FileTree::local(source, None)?.walk(Path::new(""), omitted, |_| false, |path, entry| {
-        let (mut header, mut content) = (Header::new_gnu(), Vec::new());
-        header.set_metadata(&entry.metadata);
-        total.charge(header.size()?)?;
-        if entry.metadata.is_file() {
-            entry.open(false)?.take(entry.metadata.len()).read_to_end(&mut content)?;
-        }
-        header.set_size(content.len() as u64);
-        header.set_mtime(0);
-        let link = entry.metadata.is_symlink().then(|| entry.link()).transpose()?;
-        entries.insert(Path::new(CONTENT).iter().chain(path).collect::<PathBuf>(), (header, content, link));
-        Ok(())
-    })?;
+    let skipped = FileTree::local(source, None)?.walk(
+        Path::new(""),
+        omitted,
+        |_| false,
+        |path, entry| {
+            let (mut header, mut content) = (Header::new_gnu(), Vec::new());
+            header.set_metadata(&entry.metadata);
+            total.charge(header.size()?)?;
+            if entry.metadata.is_file() {
+                entry.open(false)?.take(entry.metadata.len()).read_to_end(&mut content)?;
+            }
+            header.set_size(content.len() as u64);
+            header.set_mtime(0);
+            let link = entry.metadata.is_symlink().then(|| entry.link()).transpose()?;
+            entries.insert(Path::new(CONTENT).iter().chain(path).collect::<PathBuf>(), (header, content, link));
+            Ok(())
+        },
+    )?;
     if let Some(path) = skipped.first() {
         return Err(naming(path)(unsupported()));
     }

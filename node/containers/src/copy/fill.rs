@@ -225,7 +225,8 @@ pub fn fill(volume: &FileRoot, input: &mut dyn BufRead, bytes_max: u64, budget: 
     }
     steps.carry_out(&volume.entry(CONTENT, budget)?.locked(), &host, input)?;
     let (record, json) = (volume.entry(APPLIED, budget)?.locked(), serde_json::to_vec(&host)?);
-    let attributes = FileAttributes { modified: godwit_options::clock::system().0 / 1000, ..FileAttributes::roots(0o600) };
+    let attributes =
+        FileAttributes { modified: godwit_options::clock::system().0 / 1000, ..FileAttributes::roots(0o600) };
     record.put_file(Path::new(""), (&mut &json[..], json.len() as u64), attributes, None, |_| record.sync())?;
     volume.directory.sync_all().map(|()| steps.plan)
 }
@@ -364,10 +365,15 @@ impl FillSteps {
 
 fn is_empty_directory(tree: &FileTree<'_>, path: &RawPath) -> io::Result<bool> {
     let mut is_empty = true;
-    let skipped = tree.walk(&path.0, &[], |_| false, |at, entry| {
-        is_empty &= at == path.0 && entry.metadata.is_dir();
-        Ok(())
-    })?;
+    let skipped = tree.walk(
+        &path.0,
+        &[],
+        |_| false,
+        |at, entry| {
+            is_empty &= at == path.0 && entry.metadata.is_dir();
+            Ok(())
+        },
+    )?;
     Ok(is_empty && skipped.is_empty())
 }
 

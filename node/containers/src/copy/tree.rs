@@ -11,7 +11,8 @@ use std::path::{Component, Path, PathBuf};
 use godwit_oci::remount::CONTENT;
 use nix::sys::statfs::{self, fstatfs};
 use rustix::fs::{
-    AtFlags, CWD, Mode, OFlags, ResolveFlags, Timespec, Timestamps, UTIME_OMIT, mkdirat, mknodat, openat, openat2, readlinkat, renameat, symlinkat, unlinkat, utimensat,
+    AtFlags, CWD, Mode, OFlags, ResolveFlags, Timespec, Timestamps, UTIME_OMIT, mkdirat, mknodat, openat, openat2,
+    readlinkat, renameat, symlinkat, unlinkat, utimensat,
 };
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
@@ -237,7 +238,8 @@ impl FileAttributes {
 
     /// Also sets the time of a symbolic link itself, at which the descriptor's path ends.
     fn set_time(self, file: &File) -> io::Result<()> {
-        let last_modification = Timespec { tv_sec: self.modified.try_into().unwrap_or(0), tv_nsec: self.modified_ns.into() };
+        let last_modification =
+            Timespec { tv_sec: self.modified.try_into().unwrap_or(0), tv_nsec: self.modified_ns.into() };
         let times = Timestamps { last_access: Timespec { tv_sec: 0, tv_nsec: UTIME_OMIT }, last_modification };
         Ok(utimensat(CWD, reopened(file), &times, AtFlags::empty())?)
     }
@@ -298,7 +300,9 @@ impl FileTree<'_> {
                 return Ok(None);
             };
             let kind = entry.metadata.file_type();
-            if !(kind.is_dir() || kind.is_file() || kind.is_symlink() || takes(&kind)) || refuse_kernels(&entry.handle).is_err() {
+            if !(kind.is_dir() || kind.is_file() || kind.is_symlink() || takes(&kind))
+                || refuse_kernels(&entry.handle).is_err()
+            {
                 skipped.extend((skipped.len() < 100).then(|| path.to_owned()));
                 return Ok(None);
             }

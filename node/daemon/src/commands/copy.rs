@@ -102,7 +102,8 @@ impl Commands {
         action: FileAction,
         input: mpsc::Receiver<ExecInput>,
     ) -> Result<mpsc::Receiver<ExecOutput>, ApiProblem> {
-        let keeps_attributes = matches!(action, FileAction::Import { .. } | FileAction::Write { keep_owners: true, .. });
+        let keeps_attributes =
+            matches!(action, FileAction::Import { .. } | FileAction::Write { keep_owners: true, .. });
         let (target, operation) = match target {
             CopyTarget::Container(id) => (Target::Container(id), Operation::Copy(None, action)),
             CopyTarget::Volume { name, tenant, site } => {

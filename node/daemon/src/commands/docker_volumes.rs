@@ -70,12 +70,7 @@ impl Commands {
         let ((archive, input), (reports, output)) = (mpsc::channel(QUEUE_MAX), mpsc::channel(QUEUE_MAX));
         let target = CopyTarget::Volume { name, tenant: None, site };
         let import = Arc::clone(&self).copy(target, caller, FileAction::Import { replace: false }, input).await?;
-        let writer = ArchiveWriter {
-            archive,
-            reports: reports.clone(),
-            done: 0,
-            total: 0,
-        };
+        let writer = ArchiveWriter { archive, reports: reports.clone(), done: 0, total: 0 };
         tokio::spawn(async move {
             let copied = tokio::try_join!(ending(import), self.send_archive(&source, directory, writer));
             let last = match copied.and_then(|_| self.mark_copied(&source).map_err(unsaved)) {

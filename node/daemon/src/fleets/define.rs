@@ -35,8 +35,8 @@ use crate::ports::PublishedPorts;
 use crate::problem::engine;
 use crate::spec::{Assigned, split};
 use crate::updates::attributes::refused;
-use crate::updates::revise::changes::{Changes, RESTARTS, check_fixed};
 use crate::updates::revise::FURTHER_BACK;
+use crate::updates::revise::changes::{Changes, RESTARTS, check_fixed};
 
 /// A request with the state against which it is judged.
 struct Drafting {

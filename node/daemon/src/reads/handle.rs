@@ -3,12 +3,12 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use godwit_containers::config::EngineKind;
 use godwit_api::caller::Caller;
 use godwit_api::handles::ReadApi;
 use godwit_api::pending::Pending;
 use godwit_api::query::Audience;
 use godwit_api::view::*;
+use godwit_containers::config::EngineKind;
 use godwit_ledger::block::Height;
 use godwit_options::clock::now;
 use godwit_protocol::{ContainerId, OfferId, RecordId, SiteId};

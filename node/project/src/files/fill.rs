@@ -160,7 +160,9 @@ impl ScannedPath {
                 what: format!("read {}", volume.shown),
                 reason: error.to_string(),
                 remedy: match error.kind() {
-                    std::io::ErrorKind::Unsupported => "correct that, or pin the container, which then uses the path itself",
+                    std::io::ErrorKind::Unsupported => {
+                        "correct that, or pin the container, which then uses the path itself"
+                    }
                     _ => "run the command as a user who can read all of it",
                 }
                 .to_owned(),
@@ -172,7 +174,12 @@ impl ScannedPath {
     }
 
     /// Declines a site of 0.4.0 for a path that it would not keep whole.
-    async fn refuse_old_site(&self, api: &ApiClient, found: Option<&VolumeView>, wanted: &Deploy) -> Result<(), CliError> {
+    async fn refuse_old_site(
+        &self,
+        api: &ApiClient,
+        found: Option<&VolumeView>,
+        wanted: &Deploy,
+    ) -> Result<(), CliError> {
         let Some(entry) = self.manifest.beyond_old_sites() else { return Ok(()) };
         let site: SiteId = match found {
             Some(found) => found.site,
@@ -182,7 +189,8 @@ impl ScannedPath {
         let sites: Vec<SiteView> = api.get(&["v1", "sites"], &[]).await?;
         let Some(old) = sites.iter().find(|one| one.site == site && is_old(one)) else { return Ok(()) };
         let entry = self.listed(std::slice::from_ref(entry));
-        let reason = format!("{entry} has extended attributes or is a FIFO, which {} keeps only from Godwit 0.5.0 on", old.name);
+        let reason =
+            format!("{entry} has extended attributes or is a FIFO, which {} keeps only from Godwit 0.5.0 on", old.name);
         Err(self.refusal(reason, "upgrade that site, or run the container at another"))
     }
 

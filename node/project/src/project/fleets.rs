@@ -252,7 +252,14 @@ impl Step<'_> {
         // A site compares all labels of a fleet, so this one would cause a revision whenever a dependency is scaled.
         wanted.options.labels.remove(DEPENDS_ON);
         let (deploy, timeout_ms) = (Some(wanted), self.trial_timeout(flags.timeout));
-        let revise = build!(Revise { deploy, dry_run, skip_image: flags.skip_images, allow_older: self.is_fresh, timeout_ms, ..Revise::default() });
+        let revise = build!(Revise {
+            deploy,
+            dry_run,
+            skip_image: flags.skip_images,
+            allow_older: self.is_fresh,
+            timeout_ms,
+            ..Revise::default()
+        });
         ChangeFleet {
             revise: Some(revise),
             options: self.service.fleet.clone(),

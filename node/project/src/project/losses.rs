@@ -117,9 +117,7 @@ impl Sites {
 /// A site of an earlier release lacks the route.
 pub(super) async fn support(api: &ApiClient) -> Result<ComposeSupport, ApiError> {
     match api.get(&["v1", "compose"], &[]).await {
-        Err(error) if error.is_absent() => {
-            Ok(ComposeSupport::default())
-        }
+        Err(error) if error.is_absent() => Ok(ComposeSupport::default()),
         answer => answer,
     }
 }

@@ -213,8 +213,7 @@ impl Commands {
 
         let _hold = self.context.runtime.image_book.hold_arrivals();
         let present = stored(&state, &container, draft.base).ok_or_else(|| unknown(&container))?.image.id;
-        let passed_over =
-            self.pass_over_stale_tag(&mut draft, present).await?;
+        let passed_over = self.pass_over_stale_tag(&mut draft, present).await?;
         let (image, own) = self.choose_image(&state, &draft, &caller).await?;
         let (base, trial, offered) = (draft.base, draft.trial, own.map(|id| (id, Text::clipped(ARCH))));
         let order = RevisionOrder { deploy: draft.deploy.clone(), base, image, offered, trial, signed: None };
