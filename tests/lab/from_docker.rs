@@ -92,7 +92,7 @@ fn docker_volumes_are_copied_once_and_a_missing_external_one_is_refused(mesh: &M
 
 /// As Compose runs it: `db` has a port, and writes to a volume and a bound path when it is stopped.
 const RUNNING: &str = r#"mkdir -p live/files; cd live; label=com.docker.compose
-    docker run -d --name live-db-1 -l $label.project=live -l $label.service=db -p 1883:1883 -v live_data:/data -v $PWD/files:/files \
+    docker run -d --restart always --name live-db-1 -l $label.project=live -l $label.service=db -p 1883:1883 -v live_data:/data -v $PWD/files:/files \
         shell sh -c 'trap "echo last >/data/x; echo words >/files/x; exit" TERM; while sleep 0.1; do :; done'"#;
 
 /// `db` fails at its first start.
@@ -137,6 +137,7 @@ fn a_running_project_is_rehearsed_and_taken_over_or_given_back(mesh: &Mesh) -> R
     )?;
     check("godwit exec live-db cat /data/x /files/x", "last words")?;
     in_docker("[]")?;
+    check("docker inspect -f {{.HostConfig.RestartPolicy.Name}} live-db-1", "unless-stopped")?;
     check("sed /copy_paths/d compose.yaml | RESTART=always godwit apply -f -", "live-db unchanged").map(drop)
 }
 

@@ -59,6 +59,9 @@ pub struct DockerSwitch {
     pub containers: Vec<String>,
     /// Whether to start them.
     pub on: bool,
+    /// In place of a stop, change the policy `always` of those that are stopped, so that no boot starts them.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub keep_stopped: bool,
 }
 
 /// Whether Docker has chosen a volume's name itself.

@@ -61,7 +61,11 @@ impl Commands {
 
     pub(crate) async fn switch_docker_project(&self, name: &str, switch: DockerSwitch) -> Result<(), ApiProblem> {
         let project = self.composed(name).ok_or_else(|| ApiProblem::new(Kind::NotFound, "the site has no Docker"))?;
-        project.switch(&switch.containers, switch.on).await.map_err(|error| ApiProblem::failed(&error))
+        let done = match switch.keep_stopped && !switch.on {
+            true => project.keep_stopped(&switch.containers).await,
+            false => project.switch(&switch.containers, switch.on).await,
+        };
+        done.map_err(|error| ApiProblem::failed(&error))
     }
 
     /// Docker's containers whose ports and addresses a check passes over. Only a user of this site sees them, and answers for them.

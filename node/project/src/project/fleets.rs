@@ -247,6 +247,10 @@ impl FleetStep {
 }
 
 impl Step<'_> {
+    pub(super) fn is_new_fleet(&self) -> bool {
+        self.fleet.as_ref().is_some_and(|fleet| !fleet.has_predecessor())
+    }
+
     fn fleet_request(&self, fleet: &FleetStep, flags: &ApplyFlags, dry_run: bool) -> ChangeFleet {
         let mut wanted = Box::new(self.wanted.clone());
         // A site compares all labels of a fleet, so this one would cause a revision whenever a dependency is scaled.

@@ -15,7 +15,7 @@ use super::containers::{containers_of, is_admin};
 use super::execute::{CREATING, NO_CHECK, await_condition, execute, exited};
 use super::losses::Sites;
 use super::plan::{Plan, Step};
-use super::{ApplyFlags, down, of_service};
+use super::{Action, ApplyFlags, down, of_service};
 use crate::client::{ApiClient, volumes};
 use crate::compose::{Condition, Project};
 use crate::deployment::mounts::is_written_by;
@@ -231,9 +231,7 @@ pub(super) async fn take_over(
         }
     };
     let Err(failure) = taken.await else {
-        eprintln!(
-            "note: Docker's containers are stopped; `docker compose down` removes them, so that no reboot starts them"
-        );
+        eprintln!("note: Docker's containers are stopped; `docker compose down` removes them");
         return Ok(());
     };
     match give_back(api, project, &waves, out).await {
@@ -258,6 +256,28 @@ pub(super) async fn take_over(
     Err(failure)
 }
 
+/// Keeps a boot from starting Docker's stopped containers beside the services that this run has made of them.
+pub(super) async fn keep_stopped(api: &ApiClient, project: &str, plan: &Plan<'_>) -> Result<(), CliError> {
+    let is_new = |step: &&Step<'_>| step.action == Action::Created || step.is_new_fleet();
+    let is_replaced = |one: &&DockerContainerView| {
+        one.stopped && !one.one_off && plan.steps.iter().filter(is_new).any(|step| step.service.name == one.service)
+    };
+    let replaced = plan.composed.iter().filter(is_replaced).chain(&plan.in_docker);
+    let containers = Vec::from_iter(replaced.map(|one| one.name.clone()));
+    if containers.is_empty() {
+        return Ok(());
+    }
+    let request = DockerSwitch { containers, on: false, keep_stopped: true };
+    api.post_empty(&["v1", "projects", project, "docker"], &request).await.map_err(|error| CliError::Input {
+        what: format!(
+            "the project runs in the mesh, but a reboot may start Docker's {} too",
+            request.containers.join(", ")
+        ),
+        reason: error.to_string(),
+        remedy: "run `docker compose down`, without `--volumes`".to_owned(),
+    })
+}
+
 /// Waits for the loss of the terminal, after which printing to it would panic.
 async fn discard_output_at(mut hangup: Signal) -> std::io::Result<()> {
     hangup.recv().await;
@@ -277,7 +297,7 @@ async fn give_back(api: &ApiClient, project: &Project, waves: &[Vec<String>], ou
 
 async fn switch(api: &ApiClient, project: &Project, names: &[String], on: bool, out: Out) -> Result<(), CliError> {
     out.remark(&format!("{} Docker's {}", if on { "starting" } else { "stopping" }, names.join(", ")));
-    let request = DockerSwitch { containers: names.to_vec(), on };
+    let request = DockerSwitch { containers: names.to_vec(), on, keep_stopped: false };
     Ok(api.post_empty(&["v1", "projects", &project.name, "docker"], &request).await?)
 }
 

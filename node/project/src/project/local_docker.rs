@@ -30,8 +30,7 @@ impl Plan<'_> {
         flags: &ApplyFlags,
         out: Out,
     ) -> Result<(), CliError> {
-        let is_new_fleet = |step: &Step<'_>| step.fleet.as_ref().is_some_and(|fleet| !fleet.has_predecessor());
-        let steps = Vec::from_iter(self.steps.iter().filter(|step| step.action.deploys() || is_new_fleet(step)));
+        let steps = Vec::from_iter(self.steps.iter().filter(|step| step.action.deploys() || step.is_new_fleet()));
         // The Docker of a workstation has its own data under the same names.
         let is_remote = api.is_url() && !api.is_loopback();
         if steps.is_empty() || flags.leave_volumes || is_remote {

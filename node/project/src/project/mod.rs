@@ -109,6 +109,10 @@ pub async fn apply(api: &ApiClient, project: &Project, flags: &ApplyFlags, out: 
             executed => executed.err(),
         }
     };
+    let failure = match failure {
+        None if !flags.dry_run => from_docker::keep_stopped(api, &project.name, &plan).await.err(),
+        failure => failure,
+    };
     let orphans = plan.orphans.iter().enumerate();
     let removals =
         orphans.map(|(index, one)| removal(one, (index < plan.orphans_removed).then_some(ChangeOutcome::Done)));

@@ -1,11 +1,14 @@
-//! Finds the volumes and projects that a user of Docker has made, such as Compose. None is ever changed or removed.
+//! Finds the volumes and projects that a user of Docker has made, such as Compose. None is ever removed.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bollard::errors::Error::DockerResponseServerError;
-use bollard::models::{ChangeType, ContainerSummary, ContainerSummaryStateEnum, MountPoint};
+use bollard::models::{
+    ChangeType, ContainerSummary, ContainerSummaryStateEnum, ContainerUpdateBody, MountPoint, RestartPolicy,
+    RestartPolicyNameEnum,
+};
 use bollard::query_parameters::{
     ContainerArchiveInfoOptionsBuilder, InspectContainerOptions, ListContainersOptionsBuilder, StartContainerOptions,
     StopContainerOptions,
@@ -168,6 +171,25 @@ impl ComposedProject<'_> {
             switching.push(switch(name));
         }
         futures::future::join_all(switching).await.into_iter().collect()
+    }
+
+    /// Keeps a boot from starting those of its stopped containers that have these names. Docker starts one with the policy
+    /// `always` despite a stop, so that becomes `unless-stopped`, which still restarts it after `docker compose start`.
+    pub async fn keep_stopped(&self, names: &[String]) -> Result<(), ErrorKind> {
+        let docker = connect(self.0, QUICK).await?;
+        for one in self.list(&docker).await? {
+            if !one.is_stopped || !names.contains(&one.name) {
+                continue;
+            }
+            let found = docker.inspect_container(&one.name, None::<InspectContainerOptions>).await?;
+            if found.host_config.and_then(|host| host.restart_policy?.name) == Some(RestartPolicyNameEnum::ALWAYS) {
+                let policy =
+                    RestartPolicy { name: Some(RestartPolicyNameEnum::UNLESS_STOPPED), maximum_retry_count: None };
+                let update = ContainerUpdateBody { restart_policy: Some(policy), ..ContainerUpdateBody::default() };
+                docker.update_container(&one.name, update).await?;
+            }
+        }
+        Ok(())
     }
 
     async fn list(&self, docker: &Docker) -> Result<Vec<ComposedContainer>, ErrorKind> {
