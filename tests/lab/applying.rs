@@ -59,7 +59,7 @@ fn a_project_is_revised_at_another_operators_site_and_its_volume_is_fetched_from
     says("! godwit apply --force-recreate", "another operator's site")?;
     says("MEMORY=48m godwit apply --dry-run", "(no restart)")?;
     home.put("/tmp/new.yaml", PROJECT.replace("image: shell", "image: absent").as_bytes())?;
-    says("godwit apply -f new.yaml --dry-run --skip-images", "shop-web: image (restarts)")?;
+    says("godwit apply -f new.yaml --dry-run --skip-images", "shop-web: image (recreated in place)")?;
     says("! DB=bad MEMORY=48m godwit apply", "shop-db revised s2 rolled back shop-web revise s1 not done")?;
     says("DB=2 MEMORY=48m godwit apply", "shop-db revised s2 shop-web revised s1")?;
     says("DB=2 MEMORY=48m godwit apply", "shop-db unchanged s2 shop-web unchanged s1")?;

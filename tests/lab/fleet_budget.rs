@@ -9,9 +9,9 @@ use godwit_tests::wait::LONG;
 use crate::applying::says;
 use crate::updates::IMAGES;
 
-/// A replica is healthy from 3 s after its start until it has the file `/sick`, which an update discards.
+/// A replica is healthy from 3 s after its start until it has the file `/run/sick`, which a restart discards.
 const WEB: &str = "godwit deploy --name web --replicas 2 --stateless --tmpfs /run --health-interval 1s --health-retries 2 \
-    --health-start-period 60s --health-cmd '[ -e /run/up -a ! -e /sick ]' app:1 -- sh -c 'sleep 3; : >/run/up; . /serve'";
+    --health-start-period 60s --health-cmd '[ -e /run/up -a ! -e /run/sick ]' app:1 -- sh -c 'sleep 3; : >/run/up; . /serve'";
 
 fn mesh_of(sites: usize) -> Result<Mesh> {
     let mesh = Mesh::joined_in_lab(&[], &vec![Settings::default(); sites])?;
@@ -39,10 +39,11 @@ fn a_release_spares_the_last_healthy_replica_and_takes_sick_ones_first() -> Resu
     says(&format!("! godwit restart {first}"), "no other replica is healthy")?;
     says("godwit start web; godwit fleets web", "2 of 2 ready")?;
 
-    says("godwit exec web-2 sh -c ': >/sick'", "")?;
+    says("godwit exec web-2 sh -c ': >/run/sick; echo kept >/layer'", "")?;
     slots_are(&mesh, ["ready", "unhealthy"])?;
     says("godwit restart web 2>&1 | grep ': ready'", "web-2 at s1: ready, revision 4 web at s1: ready")?;
-    says(&format!("for one in {first} web-2; do godwit exec $one sh -c ': >/sick'; done"), "")?;
+    says("godwit exec web-2 cat /layer", "kept")?;
+    says(&format!("for one in {first} web-2; do godwit exec $one sh -c ': >/run/sick'; done"), "")?;
     slots_are(&mesh, ["unhealthy"; 2])?;
     says("godwit update web -e V=5", "2 of 2 ready")?;
 

@@ -117,8 +117,10 @@ fn a_service_is_updated_at_another_operators_site_and_an_unhealthy_version_is_ro
     fails(host, "update web -e TAG=x", "only the container's home")?;
     home.say(&words("update web --memory 96m"))?;
     prints(home, "web", MEMORY_LIMIT, "100663296")?;
-    home.say(&words("update web --image app:2 -e TAG=b"))?;
-    prints(home, "web", "echo layer >/mark", "")?;
+    prints(home, "web", "echo first >/mark", "")?;
+    let said = home.show(&words("update web --image app:2 -e TAG=b"))?;
+    ensure!(said.contains("in a recreated container"), "{said}");
+    prints(home, "web", "echo layer >>/mark", "")?;
     fails(home, "update web --image app:3", "did not become healthy: its health check exits with code 1. sick")?;
     runs(home, "web", "2")?;
     prints(home, "web", "cat /mark", "layer")?;
@@ -218,10 +220,11 @@ fn a_failed_or_cancelled_update_loses_nothing() -> Result<()> {
         ensure!(owner.line("web")?["state"] == "stopped");
         home.say(&words("start web"))?;
 
+        prints(home, "web", "echo layer >/mark", "")?;
         let mut update = begin(&mesh, owner, "update web --secret key=/tmp/two", "the trial has begun")?;
         update.kill().and_then(|()| update.wait())?;
         settles(&mesh, owner)?;
-        prints(home, "web", "cat /version /run/secrets/key", "2 two")?;
+        prints(home, "web", "cat /version /run/secrets/key /mark", "2 two layer")?;
 
         let dropped =
             home.post("/v1/containers/web/revisions", r#"{"patch": {"options": {"named_volumes": null}}}"#)?;

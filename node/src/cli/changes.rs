@@ -72,6 +72,7 @@ mod tests {
                 site: None,
                 changes: Vec::new(),
                 restarts: false,
+                recreates: false,
                 after_run: false,
                 outcome,
                 reason,

@@ -125,10 +125,12 @@ pub(crate) async fn run(
     out: Out,
 ) -> Result<(), CliError> {
     let (changed, failure) = carry_out(api, fleet, request, wait, out).await?;
-    out.show(&changed, |FleetChanged { fleet, outcome, changes, restarts, .. }| {
+    out.show(&changed, |FleetChanged { fleet, outcome, changes, restarts, recreates, .. }| {
         let (FleetView { name, revision, .. }, changes) = (fleet, changes.join(", ").replace(char::is_control, " "));
         let how = if changes.is_empty() {
             changes
+        } else if *recreates {
+            format!(", in recreated containers: {changes}")
         } else {
             format!(", {} restarts: {changes}", if *restarts { "with" } else { "without" })
         };

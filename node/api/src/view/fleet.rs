@@ -194,6 +194,9 @@ pub struct ChangeFleet {
     pub stopped: Option<bool>,
     /// Give each member a new process, by a rollout.
     pub restart: bool,
+    /// As `restart`, and discard the members' files outside volumes.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub recreate: bool,
     /// Return to an earlier revision.
     pub rollback: Option<Rollback>,
 }
@@ -209,6 +212,9 @@ pub struct FleetChanged {
     pub changes: Vec<String>,
     /// Whether these need new processes.
     pub restarts: bool,
+    /// Whether the members are recreated, and so lose the files outside their volumes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub recreates: bool,
     /// Remarks for the user.
     pub notes: Vec<String>,
 }

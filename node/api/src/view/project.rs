@@ -125,6 +125,9 @@ pub struct ProjectChange {
     pub changes: Vec<String>,
     /// Whether its process is replaced.
     pub restarts: bool,
+    /// Whether it is recreated, and so loses the files outside its volumes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub recreates: bool,
     /// Whether the container is a job in a run, so that its site stores the revision and installs it after that run.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub after_run: bool,

@@ -78,6 +78,9 @@ pub struct Revised {
     pub changes: Vec<String>,
     /// Whether these need a new process.
     pub restarts: bool,
+    /// Whether the container is recreated, and so loses the files outside its volumes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub recreates: bool,
     /// The reason for a rollback.
     pub reason: Option<String>,
     /// The end of the log at the failure.
@@ -89,8 +92,8 @@ pub struct Revised {
 impl Revised {
     #[doc(hidden)]
     pub fn new(container: ContainerId, revision: u32, outcome: RevisionOutcome) -> Self {
-        let (changes, restarts, reason, log, notes) = Default::default();
-        Self { container, revision, outcome, changes, restarts, reason, log, notes }
+        let (changes, restarts, recreates, reason, log, notes) = Default::default();
+        Self { container, revision, outcome, changes, restarts, recreates, reason, log, notes }
     }
 }
 

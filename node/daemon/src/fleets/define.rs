@@ -36,7 +36,7 @@ use crate::problem::engine;
 use crate::spec::{Assigned, split};
 use crate::updates::attributes::refused;
 use crate::updates::revise::FURTHER_BACK;
-use crate::updates::revise::changes::{Changes, RESTARTS, check_fixed};
+use crate::updates::revise::changes::{Changes, RECREATIONS, RESTARTS, check_fixed};
 
 /// A request with the state against which it is judged.
 struct Drafting {
@@ -140,13 +140,14 @@ impl Drafting {
         let new = self.state.defined_fleet(&site.context.me, self.id, &definition, now());
         let new = new.or_else(|refusal| self.despite_name(refusal, &definition))?;
         notes.extend(self.closed_ports(&new));
-        let (changes, restarts) =
-            drafted.and_then(|its| its.changes).map(|its| (its.fields, its.restarts)).unwrap_or_default();
+        let (changes, restarts, recreates) =
+            drafted.and_then(|its| its.changes).map(|its| (its.fields, its.restarts, its.recreates)).unwrap_or_default();
         let mut changed = FleetChanged {
             fleet: site.reads.fleet(&new).await?,
             outcome: RevisionOutcome::Unchanged,
             changes,
             restarts,
+            recreates: recreates || restarts && new.terms.update.starts_first && obstacle.is_none(),
             notes,
         };
         // A start may end the wait of the last healthy replica, and a definition clears that obstacle.
@@ -235,8 +236,8 @@ impl Drafting {
 
     /// The specification after the request's edits; none if it makes none.
     async fn draft(&self, terms: &Terms, notes: &mut Vec<String>) -> Result<Option<Drafted>, ApiProblem> {
-        let ChangeFleet { revise, on_site_loss, checkpoint_every_ms, restart, .. } = &self.request;
-        if self.old.is_some() && revise.is_none() && on_site_loss.is_none() && checkpoint_every_ms.is_none() && !restart
+        let ChangeFleet { revise, on_site_loss, checkpoint_every_ms, restart, recreate, .. } = &self.request;
+        if self.old.is_some() && revise.is_none() && on_site_loss.is_none() && checkpoint_every_ms.is_none() && !restart && !recreate
         {
             return Ok(None);
         }
@@ -315,10 +316,11 @@ impl Drafting {
         if request.on_site_loss.is_some_and(|action| !action.is_wait()) {
             deploy.mode.take_if(|mode| mode.uses_postcopy());
         }
-        let restarts =
-            draft.present.options.labels.get(RESTARTS).and_then(|count| count.parse::<u32>().ok()).unwrap_or(0);
-        let restarts = Some(restarts.saturating_add(request.restart.into())).filter(|count| *count > 0);
-        deploy.options.labels.extend(restarts.map(|count| (RESTARTS.to_owned(), count.to_string())));
+        for (label, is_asked) in [(RESTARTS, request.restart), (RECREATIONS, request.recreate)] {
+            let count = draft.present.options.labels.get(label).and_then(|count| count.parse::<u32>().ok()).unwrap_or(0);
+            let count = Some(count.saturating_add(is_asked.into())).filter(|count| *count > 0);
+            deploy.options.labels.extend(count.map(|count| (label.to_owned(), count.to_string())));
+        }
         if deploy.ports.iter().all(|port| deploy.options.network.port_addresses.contains_key(&port.key()))
             && deploy.options.network.any_ports.is_empty()
             && whole.is_none()

@@ -65,6 +65,8 @@ pub(crate) struct AdmittedRevision {
     pub admitted: Admitted,
     pub signed: Signed<Revision>,
     pub trial: TrialOptions,
+    /// Whether a new process gets the old one's writable layer.
+    pub keeps_layer: bool,
 }
 
 impl LifecycleHost {
@@ -192,12 +194,12 @@ impl Lifecycle {
         revision: AdmittedRevision,
         cancel: &CancellationToken,
     ) -> Result<(), Failure> {
-        let AdmittedRevision { spec, admitted: _admitted, signed, trial } = revision;
+        let AdmittedRevision { spec, admitted: _admitted, signed, trial, keeps_layer } = revision;
         let (Revision { container, number, restarts, .. }, this) = (signed.body, self.clone());
         let is_job = spec.deploy.options.host.schedule.is_some();
         let repeats =
             self.event_loop.ask(move |host, _| host.supervisor.restarts_after(&container, 0)).await == Ok(true);
-        let install = move |_: &LoopCore, claim| async move { this.install(&claim, spec, number, restarts).await };
+        let install = move |_: &LoopCore, claim| async move { this.install(&claim, spec, number, restarts, keeps_layer).await };
         let before = self.take_turn(claim, install).await.map_err(Failure::of("the engine has refused it"))?;
         info!(%container, number, "update: the new revision is installed");
 
@@ -224,7 +226,7 @@ impl Lifecycle {
     }
 
     /// Gives the engine a new specification, and returns the container's state before that.
-    async fn install(&self, claim: &Claim, spec: Spec, number: u32, restarts: bool) -> Result<State, ApiProblem> {
+    async fn install(&self, claim: &Claim, spec: Spec, number: u32, restarts: bool, keeps_layer: bool) -> Result<State, ApiProblem> {
         let (container, policy, runtime) = (spec.deploy.container, spec.deploy.options.restart, &self.context.runtime);
         let before = runtime.state(container).await.map_err(engine)?;
         self.open_journal(claim, Some(number), restarts, restarts && before == State::Running).await?;
@@ -232,7 +234,7 @@ impl Lifecycle {
             info!(%container, number, "update: stopping the old revision");
             claim.stop().await.map_err(engine)?;
         }
-        step(claim, UpdateStep::Install(Box::new(spec))).await?;
+        step(claim, UpdateStep::Install { spec: Box::new(spec), keeps_layer }).await?;
         self.event_loop.tell(move |host, core| {
             if restarts { host.watch_anew(core, container) } else { host.supervisor.set_policy(&container, policy) }
         });
@@ -257,7 +259,7 @@ impl Lifecycle {
         let role = if admission.is_admins(&container) { UserRole::Admin } else { UserRole::Deployer };
         let _admitted =
             admission.admit(&Way::Update(Principal::Local(Caller { role, ..Caller::local() })), &spec.deploy, None)?;
-        let install = move |_: &LoopCore, claim| async move { this.install(&claim, spec, number, true).await };
+        let install = move |_: &LoopCore, claim| async move { this.install(&claim, spec, number, true, true).await };
         if self.take_turn(claim, install).await? == State::Running
             && let Err(problem) = self.start_revision(claim).await
         {

@@ -229,9 +229,9 @@ pub(super) fn removals(slots: &[SlotView], outcome: Option<ChangeOutcome>) -> im
 }
 
 fn row(slot: &SlotView, action: Action) -> ProjectChange {
-    let (container, site, (changes, restarts, outcome, reason, losses)) =
+    let (container, site, (changes, restarts, recreates, outcome, reason, losses)) =
         (slot.name.clone(), slot.site_name.clone(), Default::default());
-    ProjectChange { container, action, site, changes, restarts, after_run: false, outcome, reason, losses }
+    ProjectChange { container, action, site, changes, restarts, recreates, after_run: false, outcome, reason, losses }
 }
 
 impl FleetStep {
@@ -267,7 +267,8 @@ impl Step<'_> {
         ChangeFleet {
             revise: Some(revise),
             options: self.service.fleet.clone(),
-            restart: fleet.restart,
+            restart: fleet.restart && !flags.force_recreate,
+            recreate: fleet.restart && flags.force_recreate,
             ..ChangeFleet::default()
         }
     }
@@ -279,8 +280,10 @@ impl Step<'_> {
         let mut planned = planned.map_err(|error| of_service(self.service, error.into()))?;
         let present = fleet.old.as_ref().and_then(|old| old.revisions.iter().find(|one| one.revision == old.revision));
         // A dry run does not load the image that it has built.
-        if let Some(present) = present.filter(|_| flags.skip_images || flags.dry_run && self.is_built) {
-            images::plan_unseen(self.image, present.image_id, &mut planned.changes, &mut planned.restarts);
+        if let Some(present) = present.filter(|_| flags.skip_images || flags.dry_run && self.is_built)
+            && images::plan_unseen(self.image, present.image_id, &mut planned.changes)
+        {
+            (planned.restarts, planned.recreates) = (true, true);
         }
         planned.notes.iter().for_each(|note| eprintln!("note: {}: {note}", self.service.name));
         for volume in self.wanted.options.named_volumes.keys().filter(|_| fleet.old.is_none()) {
@@ -406,7 +409,8 @@ impl Step<'_> {
                 changed.changes.iter().filter(|name| *name != "compose").cloned().collect(),
                 fleet.renews() && action != Action::Created,
             );
-            ProjectChange { changes, restarts, outcome, reason, losses: self.losses.clone(), ..row(slot, action) }
+            let recreates = restarts && changed.recreates;
+            ProjectChange { changes, restarts, recreates, outcome, reason, losses: self.losses.clone(), ..row(slot, action) }
         };
         let replaced = fleet.replaced.iter().map(|one| super::removal(&one.view, self.outcome));
         let gone = removals(before, self.outcome)

@@ -27,14 +27,14 @@ pub(super) fn find(list: Option<&ImageList>, wanted: &Deploy) -> Option<ImageId>
 
 /// Adds a new image to a planned revision whose site has not seen that image. Such a site takes another name for another tag of the
 /// `present` image. `known` is the image that the command's site has under the wanted name, or that this run has built.
-pub(super) fn plan_unseen(known: Option<ImageId>, present: ImageId, changes: &mut Vec<String>, restarts: &mut bool) {
+/// Returns whether the image is new.
+pub(super) fn plan_unseen(known: Option<ImageId>, present: ImageId, changes: &mut Vec<String>) -> bool {
     let is_renamed = changes.iter().any(|name| name == "image");
-    if known.map_or(is_renamed, |image| image != present) {
-        *restarts = true;
-        if !is_renamed {
-            changes.insert(0, "image".to_owned());
-        }
+    let is_new = known.map_or(is_renamed, |image| image != present);
+    if is_new && !is_renamed {
+        changes.insert(0, "image".to_owned());
     }
+    is_new
 }
 
 /// Lets each container keep its image if the command's site has an older one under the unchanged name. That site judges it.
@@ -240,8 +240,8 @@ mod tests {
             (Some(present), "image", ("image", false)),
             (None, "cpu_m", ("cpu_m", false)),
         ] {
-            let (mut changes, mut restarts) = (vec![change.to_owned()], false);
-            plan_unseen(known, present, &mut changes, &mut restarts);
+            let mut changes = vec![change.to_owned()];
+            let restarts = plan_unseen(known, present, &mut changes);
             assert_eq!((changes.join(" ").as_str(), restarts), expected);
         }
     }

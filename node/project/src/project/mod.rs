@@ -80,6 +80,7 @@ fn removal(container: &ContainerView, outcome: Option<ChangeOutcome>) -> Project
         site,
         changes: Vec::new(),
         restarts: false,
+        recreates: false,
         after_run: false,
         outcome,
         reason: None,
@@ -166,10 +167,12 @@ fn of_service(service: &Service, error: CliError) -> CliError {
     CliError::Input { what: format!("service {}", service.name), reason: godwit_options::error::chain(&error), remedy }
 }
 
-/// The changed settings of a revision, and whether it restarts the container.
+/// The changed settings of a revision, and whether it restarts or recreates the container.
 pub fn summary(change: &ProjectChange) -> String {
     let restart = match change.restarts {
+        true if change.after_run && change.recreates => "(recreated after its run)",
         true if change.after_run => "(after its run)",
+        true if change.recreates => "(recreated in place)",
         true => "(restarts)",
         false if change.changes.is_empty() => "Godwit's own labels (no restart)",
         false => "(no restart)",

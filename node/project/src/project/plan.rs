@@ -45,6 +45,8 @@ pub(super) struct Step<'a> {
     pub changes: Vec<String>,
     /// Whether a revision replaces the process, by itself or with a service that it depends on.
     pub restarts: bool,
+    /// Whether its revision discards the files outside volumes.
+    pub recreates: bool,
     /// Whether its revision waits for the end of a job's run.
     pub after_run: bool,
     /// Whether this run has seen a new revision become healthy, or complete.
@@ -214,6 +216,7 @@ impl<'a> Plan<'a> {
                 successor: None,
                 changes: Vec::new(),
                 restarts: false,
+                recreates: false,
                 after_run: false,
                 has_passed: false,
                 outcome: None,
@@ -393,6 +396,7 @@ impl Step<'_> {
             site: self.site(),
             changes: self.changes.clone(),
             restarts: self.restarts || action == Action::Recreated,
+            recreates: self.recreates && action == Action::Revised || action == Action::Recreated,
             after_run: self.after_run && action == Action::Revised,
             outcome: self.outcome,
             reason: None,

@@ -105,14 +105,14 @@ impl Step<'_> {
                 }
                 answer => answer?,
             };
-        (self.changes, self.restarts) = (planned.changes, planned.restarts);
+        (self.changes, self.restarts, self.recreates) = (planned.changes, planned.restarts, planned.recreates);
         self.changes.retain(|name| name != "compose");
         let is_users = |(key, _): &(&String, &String)| !key.starts_with("godwit.");
         if old.spec.options.labels.iter().filter(is_users).eq(self.wanted.options.labels.iter().filter(is_users)) {
             self.changes.retain(|name| !name.starts_with("options.labels"));
         }
-        if skip_image || self.is_built {
-            super::images::plan_unseen(self.image, old.view.image_id, &mut self.changes, &mut self.restarts);
+        if (skip_image || self.is_built) && super::images::plan_unseen(self.image, old.view.image_id, &mut self.changes) {
+            (self.restarts, self.recreates) = (true, true);
         }
         self.after_run = self.restarts && old.view.schedule.is_some() && old.view.state == ContainerState::Running;
         self.changes.extend(old.clients_update(&self.wanted).map(|_| "clients".to_owned()));

@@ -242,6 +242,7 @@ impl Skipped {
             site,
             changes: Vec::new(),
             restarts: false,
+            recreates: false,
             after_run: false,
             outcome: None,
             reason: Some(reason),

@@ -31,12 +31,6 @@ pub(super) fn common_volumes(one: &Container, other: &Container) -> Result<Vec<(
     Ok(one.volumes.iter().filter_map(pair).collect())
 }
 
-/// Whether a container only gets another address, or another name for a volume, because its own was taken during a cut.
-pub(super) fn is_repair(old: &Deploy, new: &Deploy) -> bool {
-    let is_renamed = |name: &String| new.options.named_volumes.contains_key(&renamed_volume(name, &old.container));
-    old.address != new.address || old.options.named_volumes.keys().any(is_renamed)
-}
-
 /// A container with only the volumes that the other lacks, all of which outlive it.
 pub(super) fn with_own_volumes(one: &Container, other: &Container, scope: Hash) -> Result<Container, ErrorKind> {
     let (common, mut own) = (common_volumes(one, other)?, one.clone());

@@ -6,7 +6,8 @@
 //! ```
 //!
 //! `Install` changes limits in place. For anything else it sets the stopped container aside with its writable layer, creates the
-//! new one, and passes it the volumes and the log. One that only gets another address also gets a copy of the layer. The site stops and starts the processes between these steps.
+//! new one, and passes it the volumes and the log. Unless the change is a recreation, the new one also gets a copy of the layer.
+//! The site stops and starts the processes between these steps.
 //!
 //! Invariant: the engine lists at most one of the two containers, and one that is set aside never runs.
 
@@ -16,7 +17,7 @@ mod journal;
 use std::fs;
 use std::path::PathBuf;
 
-use carry::{common_volumes, is_repair, return_volumes, with_own_volumes};
+use carry::{common_volumes, return_volumes, with_own_volumes};
 use godwit_protocol::{ContainerId, ImageId};
 use journal::UpdateEntry;
 pub use journal::{UpdateIntent, UpdateJournal, UpdatePhase};
@@ -41,7 +42,7 @@ pub enum UpdateStep {
     /// Opens the journal.
     Begin(UpdateIntent),
     /// Gives the engine the new specification, which must be admitted. A new container is left stopped.
-    Install(Box<Spec>),
+    Install { spec: Box<Spec>, keeps_layer: bool },
     /// Makes the new revision durable.
     Pass,
     /// Kills a new container, and brings back the old one, stopped. Idempotent.
@@ -108,8 +109,8 @@ impl<E: Engine> Containers<E> {
         match (step, journal.read()?) {
             (UpdateStep::Begin(intent), None) => journal.begin(&self.first_entry(container, intent).await?),
             (UpdateStep::Begin(_), Some(_)) => Err(ErrorKind::Unsupported("its last update has not ended".into())),
-            (UpdateStep::Install(spec), Some(entry)) if entry.intent.restarts => self.replace(entry, &spec).await,
-            (UpdateStep::Install(spec), Some(_)) => self.adjust(&spec).await,
+            (UpdateStep::Install { spec, keeps_layer }, Some(entry)) if entry.intent.restarts => self.replace(entry, &spec, keeps_layer).await,
+            (UpdateStep::Install { spec, .. }, Some(_)) => self.adjust(&spec).await,
             (UpdateStep::Pass, Some(entry)) => {
                 self.sync_engine().await?;
                 self.enter_phase(container, entry, UpdatePhase::Passed).await
@@ -120,7 +121,7 @@ impl<E: Engine> Containers<E> {
             }
             (UpdateStep::Close, Some(entry)) => self.undo(container, entry).await.and_then(|()| journal.close()),
             (UpdateStep::Undo | UpdateStep::Close, None) => journal.close(),
-            (UpdateStep::Install(_) | UpdateStep::Pass, None) => Err(ErrorKind::Absent),
+            (UpdateStep::Install { .. } | UpdateStep::Pass, None) => Err(ErrorKind::Absent),
         }
     }
 
@@ -157,11 +158,10 @@ impl<E: Engine> Containers<E> {
         self.engine.adjust(&self.expect(spec.deploy.container).await?, spec).await
     }
 
-    async fn replace(&self, mut entry: UpdateEntry, spec: &Spec) -> Result<(), ErrorKind> {
+    async fn replace(&self, mut entry: UpdateEntry, spec: &Spec, keeps_layer: bool) -> Result<(), ErrorKind> {
         let container = spec.deploy.container;
         let (old, kept_files) = (self.expect(container).await?, self.update_journal(container).files());
         let State::Ended { code } = old.state else { return Err(ErrorKind::StillRunning) };
-        let keeps_layer = is_repair(&old.spec()?.deploy, &spec.deploy);
         let old_layer = if keeps_layer { self.stopped_layer(container).await? } else { None };
         // The files come first: their new place tells `undo` that the engine may have been changed.
         let files = self.config.files_dir(container);

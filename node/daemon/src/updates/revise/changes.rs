@@ -1,4 +1,4 @@
-//! Names the fields in which two revisions differ, and decides whether that needs a restart or a new container.
+//! Names the fields in which two revisions differ, and decides whether that needs a restart, a recreation or a new container.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,24 +19,30 @@ const COMPOSE_LABELS: &str = "godwit.compose.";
 /// The label that counts the restarts of a fleet, each of which is a revision.
 pub(crate) const RESTARTS: &str = "godwit.fleet.restarts";
 
+/// The label that counts the recreations that were asked of a fleet.
+pub(crate) const RECREATIONS: &str = "godwit.fleet.recreations";
+
 /// The difference between two revisions.
 pub(crate) struct Changes {
     pub fields: Vec<String>,
     pub restarts: bool,
+    /// Whether the restart begins with an empty writable layer, as after a change for which Docker creates a new container.
+    pub recreates: bool,
 }
 
 impl Changes {
     pub fn between(old: &Deploy, new: &Deploy, has_new_image: bool) -> Self {
-        let (before, after) = (fields_of(old), fields_of(new));
-        let differs = |name: &&String| before.get(*name) != after.get(*name) || has_new_image && *name == "image";
-        let mut fields: BTreeSet<String> = before.keys().chain(after.keys()).filter(differs).cloned().collect();
+        let mut fields = differing(old, new);
+        fields.extend(has_new_image.then(|| "image".to_owned()));
         // The engine publishes the ports of a container without entry sites.
         let moves_ports = old.options.network.entry_sites.is_empty() != new.options.network.entry_sites.is_empty();
-        let restarts = has_new_image || moves_ports || fields.iter().any(|name| !LIVE_FIELDS.contains(&name.as_str()));
+        let needs_process = |fields: &BTreeSet<String>| fields.iter().any(|name| !LIVE_FIELDS.contains(&name.as_str()));
+        let restarts = has_new_image || moves_ports || needs_process(&fields);
+        let recreates = has_new_image || needs_process(&differing(&as_docker_has_it(old), &as_docker_has_it(new)));
         if fields.len() > 1 {
             fields.remove("compose");
         }
-        Self { fields: fields.into_iter().collect(), restarts }
+        Self { fields: fields.into_iter().collect(), restarts, recreates }
     }
 
     /// The names for the ledger, which learns no variable's.
@@ -46,6 +52,25 @@ impl Changes {
         names.dedup();
         names.into_iter().map(Text::clipped).collect()
     }
+}
+
+fn differing(old: &Deploy, new: &Deploy) -> BTreeSet<String> {
+    let (before, after) = (fields_of(old), fields_of(new));
+    before.keys().chain(after.keys()).filter(|name| before.get(*name) != after.get(*name)).cloned().collect()
+}
+
+/// A deployment without what Docker's container would not hold: the bound files themselves, and Godwit's own settings.
+fn as_docker_has_it(deploy: &Deploy) -> Deploy {
+    let mut rest = deploy.clone();
+    for file in &mut rest.options.files {
+        (file.content, file.mode, file.uid, file.gid) = Default::default();
+    }
+    for directory in &mut rest.options.host.directories {
+        directory.content.clear();
+    }
+    rest.options.host.baseline = None;
+    rest.options.labels.retain(|key, _| !key.starts_with("godwit.") || key == RECREATIONS);
+    rest
 }
 
 /// The values of a deployment whose command and environment are in their multiline fields.
@@ -67,6 +92,7 @@ fn fields_of(deploy: &Deploy) -> BTreeMap<String, Value> {
         "schedule": options.host.schedule.take(),
         "sleep_after_ms": options.host.sleep_after_ms.take(),
         "on_drain": options.labels.remove(OnDrain::LABEL),
+        "recreate": options.labels.remove(RECREATIONS),
         "restart": options.labels.remove(RESTARTS),
         "command": std::mem::take(&mut rest.multiline_command),
         "entry_sites": std::mem::take(&mut options.network.entry_sites),
@@ -145,6 +171,30 @@ mod tests {
             true,
         );
         check(changes(false, |new| new.multiline_command.push("run".into())), "command", true);
+    }
+
+    #[test]
+    fn a_restart_keeps_the_layer_wherever_docker_would() {
+        let with = |options: Value| Deploy {
+            options: serde_json::from_value(options).unwrap(),
+            ..Deploy::new(Text::clipped("app:1"), MilliCpu(0), Bytes(0), Millis(100))
+        };
+        let file = |path: &str, content: &str| {
+            serde_json::json!({ "files": [{ "path": path, "content": content, "mode": 292, "uid": 0, "gid": 0 }] })
+        };
+        let (plain, label) = (serde_json::json!({}), |key: &str| serde_json::json!({ "labels": { key: "1" } }));
+        for (old, new, recreates) in [
+            (file("/a", "YQ=="), file("/a", "Yg=="), false),
+            (file("/a", "YQ=="), file("/b", "YQ=="), true),
+            (plain.clone(), serde_json::json!({ "network": { "entry_sites": ["all"] } }), false),
+            (plain.clone(), label(RESTARTS), false),
+            (plain.clone(), label(RECREATIONS), true),
+            (plain, label("team"), true),
+        ] {
+            let changes = Changes::between(&with(old), &with(new), false);
+            assert_eq!((changes.restarts, changes.recreates), (true, recreates), "{:?}", changes.fields);
+        }
+        assert!(changes(true, |_| ()).recreates && changes(false, |new| new.multiline_env.clear()).recreates);
     }
 
     #[test]

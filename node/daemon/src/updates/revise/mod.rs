@@ -218,11 +218,13 @@ impl Commands {
         let (base, trial, offered) = (draft.base, draft.trial, own.map(|id| (id, Text::clipped(ARCH))));
         let order = RevisionOrder { deploy: draft.deploy.clone(), base, image, offered, trial, signed: None };
         let prepared: Prepared = self.order(container, &caller, order.clone()).await?;
+        let keeps_layer = prepared.keeps_layer;
         let new_image = prepared.accept(&order, &mut draft.deploy)?;
 
         let changes = Changes::between(&draft.present, &draft.deploy, new_image.is_some());
         let mut revised = Revised::new(container, base, RevisionOutcome::Unchanged);
-        (revised.changes, revised.restarts) = (changes.fields.clone(), changes.restarts);
+        let recreates = changes.restarts && !keeps_layer;
+        (revised.changes, revised.restarts, revised.recreates) = (changes.fields.clone(), changes.restarts, recreates);
         revised.notes.extend(passed_over.clone());
         if changes.fields.is_empty() {
             if may_wait && !draft.is_dry_run {
@@ -252,6 +254,7 @@ impl Commands {
                 }
                 _ => problem,
             })?;
+        revised.recreates = recreates;
         revised.notes.extend(passed_over);
         if matches!(draft.image, ImageWish::OfRevision(_)) && revised.restarts {
             revised

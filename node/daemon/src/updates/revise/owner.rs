@@ -41,6 +41,9 @@ pub(crate) struct Prepared {
     /// The ports, with the host ports that the owner has chosen.
     ports: List<Port, MAX_PORTS>,
     port_addresses: BTreeMap<String, BTreeSet<IpAddr>>,
+    /// Whether the container keeps its writable layer. An owner of 0.4.0 drops the layer at any restart.
+    #[serde(default)]
+    pub keeps_layer: bool,
 }
 
 impl Prepared {
@@ -99,8 +102,9 @@ impl Commands {
         let _hold = self.context.runtime.image_book.hold_arrivals();
         let image =
             self.obtain_image(&state, container, (&order, &way), stream).await?.filter(|id| *id != old.image.id);
-        let (Changes { fields, restarts }, new) =
+        let (Changes { fields, restarts, recreates }, new) =
             (Changes::between(&present, &deploy, image.is_some()), deploy.clone());
+        let keeps_layer = !recreates;
         let has = self.event_loop.capacity().await?;
         let reserve = move |core: &mut LoopCore| {
             check_room(core, &has, &container, &present, &new, restarts)?;
@@ -111,7 +115,7 @@ impl Commands {
             order.trial.start_first.then(|| self.substitute_for(&state, container, &deploy)).transpose()?;
         let Some(signed) = order.signed.clone() else {
             let (ports, port_addresses) = (deploy.ports, deploy.options.network.port_addresses);
-            return self.answer(Ok(Prepared { image, architecture: ARCH.to_owned(), ports, port_addresses }));
+            return self.answer(Ok(Prepared { image, architecture: ARCH.to_owned(), ports, port_addresses, keeps_layer }));
         };
 
         let recorded = state.container(&container).ok_or_else(|| unknown(&container))?.register.image.id;
@@ -130,7 +134,7 @@ impl Commands {
         if self.must_wait(&body).await {
             return self.answer(self.defer(order, way, revised).await);
         }
-        let revision = AdmittedRevision { spec, admitted, signed, trial: order.trial };
+        let revision = AdmittedRevision { spec, admitted, signed, trial: order.trial, keeps_layer };
         let (this, image, unchanged) =
             (std::sync::Arc::clone(self), revision.spec.image.id, Revised { revision: order.base, ..revised.clone() });
         let task = self.lifecycle.for_one_task();

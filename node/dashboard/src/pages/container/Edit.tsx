@@ -73,7 +73,7 @@ function EditForm(props: { view: View; spec: Schemas["SpecView"] }) {
         <Card title="Backups" actions={<span className="muted">change without a restart</span>}>
           <ScheduleInputs initial={draft} onChange={(change) => setDraft({ ...draft, ...change })} />
         </Card>
-        <Card title="Version" actions={<span className="muted">a change restarts it</span>}>
+        <Card title="Version" actions={<span className="muted">a change recreates it</span>}>
           <div className="form">
             <p className="muted">
               Its address, volumes and log stay; its memory and its other files do not. If the new revision fails, the

@@ -115,8 +115,8 @@ function RollBack({ view, to }: { view: View; to: Revision }) {
       progress={<StepProgress step={{ task: "Try that revision" }} />}
     >
       <p>
-        It gets <bdi>{to.image}</bdi> with that revision&apos;s settings, and restarts unless only limits differ. The
-        data in its volumes is not rolled back.
+        It gets <bdi>{to.image}</bdi> with that revision&apos;s settings. Another image, command, environment or port
+        recreates it, which discards the files outside its volumes. The data in its volumes is not rolled back.
       </p>
     </DialogButton>
   );

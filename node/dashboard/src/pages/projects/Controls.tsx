@@ -43,7 +43,7 @@ export function Controls({ project, fleets }: { project: Schemas["ProjectView"];
         >
           <p>{effect}</p>
           {verb === "restart" && fleets.length > 0 && (
-            <p>A fleet restarts by a rollout, which discards the files outside its volumes.</p>
+            <p>A fleet restarts by a rollout. One that starts first discards the files outside its volumes.</p>
           )}
           {verb === "stop" && containers.some(({ schedule }) => schedule) && (
             <p>A job's schedule is suspended until the next start.</p>

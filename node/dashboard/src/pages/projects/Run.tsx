@@ -78,8 +78,10 @@ function Steps({ run }: { run: Run }) {
         run.changes.some((row) => row.site) && { title: "Site", cell: (row) => row.site ?? NONE },
         run.changes.some((row) => row.changes.length > 0) && {
           title: "Changes",
-          cell: ({ changes, restarts }) =>
-            changes.length > 0 ? `${changesText(changes)} (${restarts ? "with" : "without"} a restart)` : NONE,
+          cell: ({ changes, restarts, recreates }) => {
+            const how = recreates ? "recreated" : `${restarts ? "with" : "without"} a restart`;
+            return changes.length > 0 ? `${changesText(changes)} (${how})` : NONE;
+          },
         },
         run.changes.some((row) => row.reason) && { title: "Reason", cell: (row) => row.reason ?? NONE },
       ]}

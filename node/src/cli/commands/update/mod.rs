@@ -38,8 +38,8 @@ Examples:
   godwit update redis --operators own --sites any
 
 Whatever is not given stays as it is. Clients, constraints and protection change while the container runs.
-After a restart it has its address, volumes and log, but not its memory and other files. A revision that does not
-start, exits or does not become healthy is rolled back.")]
+A restart keeps its address, volumes and log. A new image, environment or command recreates it, as in Docker, without
+its other files. A revision that does not start, exits or does not become healthy is rolled back.")]
 pub struct UpdateArgs {
     /// Container name, id or unique id prefix, or a fleet's name
     pub container: String,
@@ -191,11 +191,16 @@ async fn note_if_pending(api: &ApiClient, revised: &Revised, out: Out) {
 fn report(name: &str, revised: &Revised, out: Out) -> Result<(), CliError> {
     let plain = |text: &String| text.replace(char::is_control, " ");
     let (number, changes) = (revised.revision, plain(&revised.changes.join(", ")));
-    let how = if revised.restarts { "with a restart" } else { "without a restart" };
+    let how = match revised.restarts {
+        true if revised.recreates => "in a recreated container",
+        true => "with a restart",
+        false => "without a restart",
+    };
     out.show(revised, |revised| match revised.outcome {
         RevisionOutcome::Unchanged => format!("{name} is unchanged, at revision {number}\n"),
         RevisionOutcome::Planned => format!("{name} would be updated {how}: {changes}\n"),
         RevisionOutcome::Updated => format!("{name} is at revision {number}, {how}: {changes}\n"),
+        RevisionOutcome::Waiting if revised.recreates => format!("{name} is updated after its run, {how}: {changes}\n"),
         RevisionOutcome::Waiting => format!("{name} is updated after its run: {changes}\n"),
         RevisionOutcome::RolledBack => format!("{name} is back at revision {number}\n"),
     })?;
