@@ -106,5 +106,11 @@ fn a_member_that_fails_its_monitor_returns_to_the_old_revision_by_itself() -> Re
     mesh.until("the new limit holds", LONG, |_| says(limit, "[67108864]"))?;
     says("godwit exec till-s1 sh -c 'kill 1' || true", "")?;
     is_back()?;
-    says(&format!("{limit} | grep -v 67108864"), "[")
+    says(&format!("{limit} | grep -v 67108864"), "[")?;
+
+    // By default, a new image that has run on a member's volume stays.
+    says("godwit deploy --name db --every-site -v data:/data app:1", "")?;
+    says("! godwit update db --image app:2 -e CRASH=1", "its rollout is paused")?;
+    says("godwit history db-s1", "2 current app:2")?;
+    says("godwit rollback db >/dev/null; echo version $(godwit exec db-s1 cat /version)", "version 1")
 }

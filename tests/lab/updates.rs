@@ -22,6 +22,9 @@ done"#;
 const HEALTH: [&str; 6] =
     ["--health-cmd", "[ $(cat /version) != 3 ] || ! echo sick", "--health-interval", "3s", "--health-retries", "1"];
 
+/// The image that fails its health check, with the request to roll it back although it has run on the volumes.
+const SICK: &str = "app:3 --update-failure-action rollback";
+
 const MEMORY_LIMIT: &str =
     "cat /sys/fs/cgroup/memory.max 2>/dev/null || cat /sys/fs/cgroup/memory/memory.limit_in_bytes";
 
@@ -31,13 +34,13 @@ const STEPS: [(&str, &str); 11] = [
     ("app:2", "stopping the old revision"),
     ("app:2", "the old revision is set aside"),
     ("app:2", "the new revision is created"),
-    ("app:2", "the new revision is installed"),
+    ("app:1", "the new revision is installed"),
     ("app:2", "the new revision has started"),
-    ("app:2", "the new revision has passed"),
-    ("app:2", "the trial has ended"),
-    ("app:3", "stopping the container to start"),
-    ("app:3", "the new revision is removed"),
-    ("app:3", "the last revision is back"),
+    ("app:1", "the new revision has passed"),
+    ("app:1", "the trial has ended"),
+    (SICK, "stopping the container to start"),
+    (SICK, "the new revision is removed"),
+    (SICK, "the last revision is back"),
 ];
 
 fn words(line: &str) -> Vec<&str> {
@@ -121,7 +124,7 @@ fn a_service_is_updated_at_another_operators_site_and_an_unhealthy_version_is_ro
     let said = home.show(&words("update web --image app:2 -e TAG=b"))?;
     ensure!(said.contains("in a recreated container"), "{said}");
     prints(home, "web", "echo layer >>/mark", "")?;
-    fails(home, "update web --image app:3", "did not become healthy: its health check exits with code 1. sick")?;
+    fails(home, &format!("update web --image {SICK}"), "did not become healthy: its health check exits with code 1. sick")?;
     runs(home, "web", "2")?;
     prints(home, "web", "cat /mark", "layer")?;
 
@@ -139,7 +142,25 @@ fn a_service_is_updated_at_another_operators_site_and_an_unhealthy_version_is_ro
         ["rolled-back", ["image"]]
     ]);
     ensure!(history == expected, "{history}");
+    lets_a_new_image_migrate(&mesh, host)?;
     settles(&mesh, host)
+}
+
+/// By default a new image on written volumes is neither stopped for being unhealthy, nor rolled back.
+fn lets_a_new_image_migrate(mesh: &Mesh, owner: &Node) -> Result<()> {
+    let home = mesh.node(1);
+    let mut update = begin(mesh, owner, "update web --image app:3", "the new revision has started")?;
+    mesh.until("its migration outlasts the health check", LONG, |_| {
+        let line = owner.line("web")?;
+        ensure!(line["health"] == "unhealthy" && line["updating"] == true, "{line}");
+        Ok(())
+    })?;
+    prints(home, "web", "echo migrated >/version", "")?;
+    ensure!(update.wait()?.success());
+
+    fails(home, "update web --image app:1 -e CRASH=1", "`godwit rollback web`")?;
+    ensure!(owner.line("web")?["image"] == "app:1");
+    home.say(&words("rollback web --to 3")).map(drop)
 }
 
 #[test]
@@ -215,7 +236,7 @@ fn a_failed_or_cancelled_update_loses_nothing() -> Result<()> {
         ensure!(owner.line("web")?["updating"] == true);
         fails(home, "migrate web --no-wait", "is being updated")?;
         home.say(&words("stop web"))?;
-        ensure!(!update.wait()?.success());
+        ensure!(!update.wait()?.success() && owner.line("web")?["image"] == "app:3");
         home.say(&words("update web --image app:2"))?;
         ensure!(owner.line("web")?["state"] == "stopped");
         home.say(&words("start web"))?;
@@ -259,6 +280,9 @@ fn survives_a_kill_at_each_step(engine: &str) -> Result<()> {
         if loses_power { owner.power_cycle() } else { owner.kill().and_then(|()| owner.start()) }?;
         update.kill().and_then(|()| update.wait())?;
         settles(&mesh, owner).context(step)?;
+        if step == "the new revision has started" {
+            runs(home, "web", "2").context("an image that has run on the volumes was rolled back")?;
+        }
         if home.line("web")?["revision"] != before {
             tag = format!("-{round}");
         }
@@ -294,7 +318,7 @@ fn a_member_of_a_group_is_updated_alone() -> Result<()> {
     for (owner, next, version, port) in [(home, "s2", "2", 8081), (mesh.node(2), "s1", "1", 8082)] {
         let (log, network) = (home.show(&["logs", "side"])?, interface("side")?);
         home.say(&words(&format!("update web --image app:{version} -p {port}:80 --remove-port {}", port - 1)))?;
-        fails(home, "update web --image app:3 -p 9000:80", "did not become healthy")?;
+        fails(home, &format!("update web --image {SICK} -p 9000:80"), "did not become healthy")?;
         let rules = owner.site().shell("nft list ruleset")?;
         ensure!(rules.contains(&format!("dport {port} dnat")) && !rules.contains("dport 9000"), "{rules}");
         ensure!(home.show(&["logs", "side"])? == log, "the other member has restarted");
@@ -319,7 +343,7 @@ fn a_start_that_fails_after_a_power_cut_in_a_trial_is_tried_again() -> Result<()
     home.site().shell(plug_in)?;
     deploy(home, "web", "--device /srv/sensor:/dev/sensor")?;
     home.post("/v1/containers/web/revisions", r#"{"patch": {"options": {"restart": "no"}}}"#)?;
-    let mut update = begin(&mesh, home, "update web --image app:3 --timeout 10m", "the new revision has started")?;
+    let mut update = begin(&mesh, home, &format!("update web --image {SICK} --timeout 10m"), "the new revision has started")?;
     home.site().shell("rm /srv/sensor; sync")?;
     home.power_off()?;
     update.kill().and_then(|()| update.wait())?;

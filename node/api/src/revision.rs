@@ -110,6 +110,7 @@ impl RevisionDraft {
             start: request.start,
             job: request.job,
             start_first: request.start_first,
+            roll_back: request.roll_back,
             timeout: request.timeout_ms,
         };
         (self.deploy, self.is_dry_run, self.allows_older) = (deploy, request.dry_run, request.allow_older);

@@ -92,6 +92,19 @@ impl RunOptions {
         plain.map(|(name, path)| (path, name)).chain(self.volume_mounts.iter().map(|one| (&one.path, &one.volume)))
     }
 
+    /// Whether the container can write to a path of the host, to a named volume, or to a volume at one of these mount points.
+    pub fn writes_volumes<'a>(&self, mut mount_points: impl Iterator<Item = &'a str>) -> bool {
+        let is_read_only = |at: &str| {
+            self.named_volumes.iter().any(|(name, path)| {
+                let mut mounts = self.volume_mounts.iter().filter(|one| one.volume == *name);
+                path == at && self.is_remounted(name) && mounts.all(|one| one.read_only)
+            })
+        };
+        self.host.binds.iter().any(|bind| !bind.read_only)
+            || mount_points.any(|at| !is_read_only(at))
+            || self.named_volumes.values().any(|at| !is_read_only(at))
+    }
+
     /// Parts a copy of a container from the original's volumes. Returns the paths of those that lose their names; the ones in
     /// `volume_mounts` need a name, and get a new one.
     #[doc(hidden)]

@@ -47,7 +47,7 @@ pub struct PolicyArgs {
     /// The time for which a member must stay well after its trial [default: 0]
     #[arg(long, value_name = "TIME", value_parser = input::duration, help_heading = HEADING)]
     update_monitor: Option<Millis>,
-    /// What follows a member's failed trial [default: rollback]
+    /// What follows a failed trial; `rollback` also for a single container [default: rollback; pause with written volumes]
     #[arg(long, value_enum, value_name = "ACTION", help_heading = HEADING)]
     update_failure_action: Option<FailureAction>,
 }

@@ -34,10 +34,13 @@ pub enum ImageChoice {
 
 /// The fields of a [`Revise`](crate::view::Revise) that govern the trial.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(clippy::struct_excessive_bools)] // They are independent flags.
 pub struct TrialOptions {
     pub start: bool,
     pub job: bool,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub start_first: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub roll_back: bool,
     pub timeout: Option<Millis>,
 }

@@ -50,6 +50,9 @@ pub struct Revise {
     /// Have a second container serve while a stateless one is updated.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub start_first: bool,
+    /// Roll a failing revision back even if its new image has run on the container's volumes.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub roll_back: bool,
     /// The time for which the new revision may be unhealthy, or a job may run; at most an hour.
     #[schema(value_type = Option<u64>)]
     pub timeout_ms: Option<Millis>,

@@ -18,7 +18,7 @@ use godwit_protocol::attributes::Attributes;
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::constraints::Constraints;
 use godwit_protocol::container::Image;
-use godwit_protocol::fleet::{FleetSlot, Rule, Slot, Terms};
+use godwit_protocol::fleet::{FleetSlot, OnFailure, Rule, Slot, Terms};
 use godwit_protocol::record::fleet::{Definition, FleetChange, Release, Target};
 use godwit_protocol::version::FLEET_RULES;
 use godwit_protocol::{FleetId, Hash, ImageId};
@@ -199,7 +199,12 @@ impl Drafting {
         });
         let rule = rule.ok_or_else(|| invalid("a fleet needs one of `replicas`, `every_site` and `each_client`"))?;
         let (constraints, kept) = (self.constraints()?, old.filter(|_| self.whole().is_none()).cloned());
-        let mut terms = options.over(kept.unwrap_or_else(|| Terms::new(rule, Constraints::default())));
+        let mut defaults = Terms::new(rule, Constraints::default());
+        // A rollback would start the old image on volumes that the new one may have migrated.
+        if self.whole().is_some_and(|whole| whole.options.writes_volumes(whole.volumes.iter().map(Text::as_str))) {
+            defaults.update.on_failure = OnFailure::Pause;
+        }
+        let mut terms = options.over(kept.unwrap_or(defaults));
         if !options.client_labels.is_empty() {
             terms.clients = super::clients::selection(rule, &options.client_labels)?;
         }

@@ -13,7 +13,7 @@ use godwit_options::clock::now;
 use godwit_protocol::ContainerId;
 use godwit_protocol::attributes::Attributes;
 use godwit_protocol::bounded::Text;
-use godwit_protocol::fleet::Slot;
+use godwit_protocol::fleet::{OnFailure, Slot};
 use godwit_protocol::record::fleet::{FleetChange, Stage, Verdict};
 use godwit_protocol::record::revision::RevisionOutcome;
 use tokio_util::sync::CancellationToken;
@@ -81,11 +81,21 @@ impl OwnTurn {
         if draft.changes.restarts && !self.withdraw_within_budget(member).await? {
             return Ok(self.end(Verdict::Released).await?);
         }
-        let trial = TrialOptions { timeout: spec.timeout_ms, ..TrialOptions::default() };
+        let roll_back = self.fleet.policy().on_failure == OnFailure::RollBack;
+        let trial = TrialOptions { timeout: spec.timeout_ms, roll_back, ..TrialOptions::default() };
+        let in_force = || site.context.ledger.borrow().revision(&member);
+        let base = in_force();
         let mut revising = Box::pin(site.revise_member(draft, self.attributes()?, (way, trial)));
         let revised = tokio::select! {
-            revised = &mut revising => revised.map_err(cannot())?,
-            () = self.outdated() => return Ok(tokio::join!(site.lifecycle.cancel_update(member), revising).0?),
+            revised = &mut revising => revised,
+            () = self.outdated() => return Ok(tokio::join!(site.lifecycle.cancel_update(member, true), revising).0?),
+        };
+        let revised = match revised {
+            Err(problem) if in_force() != base => {
+                let failure = Failure::of("it has failed its trial, and keeps its new image until `godwit rollback`");
+                return self.fail(member, failure(problem)).await;
+            }
+            revised => revised.map_err(cannot())?,
         };
         let Revised { reason: detail @ Some(_), log, .. } = revised else { return Ok(()) };
         let last = site.context.ledger.borrow().revisions(&member).pop();

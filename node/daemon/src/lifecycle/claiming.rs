@@ -85,9 +85,9 @@ impl Lifecycle {
             Step::Cancel if is_stop => {
                 // With the marker the old revision comes back stopped, also if its rollback has no task yet.
                 self.context.stopped().set(&container).map_err(unsaved)?;
-                self.cancel_update(container).await?;
+                self.cancel_update(container, false).await?;
             }
-            Step::Cancel => return self.cancel_update(container).await,
+            Step::Cancel => return self.cancel_update(container, false).await,
             // `make_way` has begun the withdrawal.
             Step::Withdraw => return Ok(()),
         }

@@ -100,7 +100,7 @@ impl Lifecycle {
         if is_registered {
             self.context.stopped().set(&container).map_err(unsaved)?;
         }
-        self.cancel_update(container).await?;
+        self.cancel_update(container, false).await?;
         if runtime.state(container).await.map_err(engine)? == State::Running {
             self.context.claims.impose(container, Activity::Upkeep, None).stop().await.map_err(engine)?;
         }

@@ -61,8 +61,9 @@ impl Lifecycle {
         }
         let entry = entry.map(|entry| (entry.intent, entry.phase));
         let is_kept = matches!(entry, Some((intent, UpdatePhase::Passed)) if intent.revision == Some(in_force));
-        if let Some((intent, phase)) = entry.filter(|_| !is_kept) {
-            failure.unrevived = self.undo(claim, intent, phase).await?;
+        // A revision that has passed before its start may not have started.
+        if let Some((intent, phase)) = entry.filter(|(intent, _)| !is_kept || intent.revives && failure.is_interruption) {
+            failure.unrevived = self.settle(claim, intent, phase, is_kept).await?;
         }
         if let Some(number) = trial {
             let reason = Text::clipped(&failure.reason);
@@ -77,17 +78,21 @@ impl Lifecycle {
         step(claim, UpdateStep::Close).await.map(|()| is_kept)
     }
 
-    /// Brings the old revision back. Returns its error if it should run and cannot.
-    async fn undo(
+    /// Brings the old revision back unless the new one is kept, and starts the container. Returns its error if it should run and cannot.
+    async fn settle(
         &self,
         claim: &Claim,
         intent: UpdateIntent,
         phase: UpdatePhase,
+        is_kept: bool,
     ) -> Result<Option<ApiProblem>, ApiProblem> {
         let container = claim.container;
         let standing =
             self.event_loop.core(move |core| (core.owns(&container), core.check(&container, Request::Access)));
         if let (is_owned, Err(problem)) = standing.await? {
+            if is_kept {
+                return Ok(None);
+            }
             // A takeover has ended the trial. The copy here must be the old revision, and starts only once it may.
             if intent.revision.is_some() {
                 step(claim, UpdateStep::Undo).await?;
@@ -99,11 +104,13 @@ impl Lifecycle {
             let starting = this.starting(core, claim.clone());
             async move {
                 // The old process is stopped too if it still runs: it may have had its stop signal.
-                if intent.restarts && phase != UpdatePhase::Undone {
+                if !is_kept && intent.restarts && phase != UpdatePhase::Undone {
                     info!(%container, "update: stopping the container to start its last revision");
                     refusal_of(claim.stop().await)?;
                 }
-                step(&claim, UpdateStep::Undo).await?;
+                if !is_kept {
+                    step(&claim, UpdateStep::Undo).await?;
+                }
                 if !intent.revives || !this.context.allows(&container, Request::AutoStart) {
                     return Ok(None);
                 }

@@ -5,6 +5,9 @@
 //!                                   a failure or a crash ───────┴─► stop ─► undo ─► start ─► ledger RollBack ─┘
 //! ```
 //!
+//! A new image may migrate the data in its volumes, which the old one then cannot read. Such a revision passes before its start, so
+//! that it outlasts a failure and a crash. Only a failed start and `godwit rollback` take that back.
+//!
 //! The second half is in [`conclusion`]. It needs only the journal and the ledger, so it also runs after a crash.
 //!
 //! Invariant: during [`Activity::Update`], only the update's task starts or stops the container.
@@ -31,10 +34,11 @@ use godwit_deadline::scaled;
 use godwit_ledger::pending::renamed_volume;
 use godwit_protocol::actor::Actor;
 use godwit_protocol::record::revision::{Revision, RevisionChange};
-use godwit_protocol::{Address, ContainerId, Signed};
+use godwit_protocol::{Address, ContainerId, ImageId, Signed};
 use tokio_util::sync::CancellationToken;
 use tracing::info;
 pub(crate) use trial::Failure;
+use trial::TIMEOUT;
 
 use crate::activity::{Activity, Claim, Request};
 use crate::admission::{Principal, Way};
@@ -55,6 +59,8 @@ pub(crate) struct Updates(BTreeMap<ContainerId, Signals>);
 #[derive(Clone, Default)]
 struct Signals {
     cancelled_by: Option<Actor>,
+    /// Whether the cancellation asks for the old revision.
+    rolls_back: bool,
     cancel: CancellationToken,
     done: CancellationToken,
 }
@@ -88,7 +94,8 @@ impl LifecycleHost {
             let this = self.handle.clone();
             let claim = this.context.claims.impose(container, Activity::Update, None);
             self.spawn_update(claim, move |claim, _| async move {
-                this.conclude(&claim, &mut Failure::new("its site was interrupted during the update")).await
+                let mut failure = Failure { is_interruption: true, ..Failure::new("its site was interrupted during the update") };
+                this.conclude(&claim, &mut failure).await
             });
         }
     }
@@ -146,7 +153,7 @@ impl LifecycleHost {
 }
 
 impl Lifecycle {
-    /// Puts a revision on trial. Returns its failure if it was rolled back.
+    /// Puts a revision on trial. Returns its failure if it was rolled back, or stays without having passed.
     pub async fn revise(&self, revision: AdmittedRevision) -> Result<Option<Failure>, ApiProblem> {
         let (this, container) = (self.clone(), revision.signed.body.container);
         let begun = self.claim_then(container, Request::Update, move |host, core, claim| {
@@ -183,9 +190,14 @@ impl Lifecycle {
         let has_failed = tried.is_err();
         let mut failure = tried.err().unwrap_or_else(|| Failure::new("its site has lost the container meanwhile"));
         // The trial decides the outcome, unless somebody has cancelled it.
-        let by = self.event_loop.ask(move |host, _| host.updates.0.get(&container)?.cancelled_by.clone()).await?;
+        let signals = self.event_loop.ask(move |host, _| host.updates.0.get(&container).cloned()).await?;
+        let Signals { cancelled_by: by, rolls_back, .. } = signals.unwrap_or_default();
+        if failure.stays && rolls_back {
+            failure.stays = step(&claim, UpdateStep::Reopen).await.is_err();
+        }
         let is_kept = acting::scope(by.filter(|_| has_failed), self.conclude(&claim, &mut failure)).await?;
-        Ok((!is_kept).then_some(failure))
+        failure.stays &= is_kept;
+        Ok((!is_kept || failure.stays).then_some(failure))
     }
 
     async fn try_revision(
@@ -196,7 +208,7 @@ impl Lifecycle {
     ) -> Result<(), Failure> {
         let AdmittedRevision { spec, admitted: _admitted, signed, trial, keeps_layer } = revision;
         let (Revision { container, number, restarts, .. }, this) = (signed.body, self.clone());
-        let is_job = spec.deploy.options.host.schedule.is_some();
+        let (is_job, image) = (spec.deploy.options.host.schedule.is_some(), spec.image.id);
         let repeats =
             self.event_loop.ask(move |host, _| host.supervisor.restarts_after(&container, 0)).await == Ok(true);
         let install = move |_: &LoopCore, claim| async move { this.install(&claim, spec, number, restarts, keeps_layer).await };
@@ -209,11 +221,22 @@ impl Lifecycle {
         if is_job {
             info!(%container, number, "update: the job has no trial, and waits for its next time");
         } else if restarts && (was_running || has_crashed || trial.start) {
-            self.start_revision(claim).await.map_err(Failure::of("it did not start"))?;
+            let stays = !trial.roll_back && !trial.job && self.pass_if_migrating(claim, image).await?;
+            if let Err(problem) = self.start_revision(claim).await {
+                let stays = stays && step(claim, UpdateStep::Reopen).await.is_err();
+                return Err(Failure { stays, ..Failure::of("it did not start")(problem) });
+            }
             info!(%container, number, "update: the new revision has started");
-            self.judge(container, trial, was_running, cancel).await?;
-            self.monitor_member(container, cancel).await?;
-            self.context.stopped().clear(&container);
+            // A migration may outlast the retries of the health check.
+            let trial = TrialOptions { timeout: trial.timeout.or(stays.then_some(TIMEOUT)), ..trial };
+            let judged = match self.judge(container, trial, was_running, cancel).await {
+                Ok(()) => self.monitor_member(container, cancel).await,
+                failed => failed,
+            };
+            if judged.is_ok() || stays && !cancel.is_cancelled() {
+                self.context.stopped().clear(&container);
+            }
+            judged.map_err(|failure| Failure { stays, ..failure })?;
         } else if has_crashed && let Err(problem) = self.start_revision(claim).await {
             info!(%container, %problem, "a container that had crashed does not start with its new limits");
         }
@@ -223,6 +246,19 @@ impl Lifecycle {
         step(claim, UpdateStep::Pass).await.map_err(Failure::of("its site cannot store it"))?;
         info!(%container, number, "update: the new revision has passed");
         Ok(())
+    }
+
+    /// Lets an installed revision pass before its start if it may migrate the data in its volumes. Returns whether it may.
+    async fn pass_if_migrating(&self, claim: &Claim, image: ImageId) -> Result<bool, Failure> {
+        let passed = async {
+            let journal = UpdateJournal::of(&self.context.config.data_dir.join(ENGINE), claim.container);
+            let entry = journal.read().map_err(|error| ApiProblem::failed(&error))?;
+            if entry.is_some_and(|entry| entry.may_migrate(image)) {
+                return step(claim, UpdateStep::Pass).await.map(|()| true);
+            }
+            Ok::<_, ApiProblem>(false)
+        };
+        passed.await.map_err(Failure::of("its site cannot store it"))
     }
 
     /// Gives the engine a new specification, and returns the container's state before that.
@@ -285,11 +321,12 @@ impl Lifecycle {
         begun.await?.wait().await
     }
 
-    /// Has a container's update rolled back, unless it has passed, and waits for its end.
-    pub async fn cancel_update(&self, container: ContainerId) -> Result<(), ApiProblem> {
+    /// Has a container's update rolled back, unless it has passed, and waits for its end. A revision that may have migrated its
+    /// volumes stays without `rolls_back`.
+    pub async fn cancel_update(&self, container: ContainerId, rolls_back: bool) -> Result<(), ApiProblem> {
         let signals = self.event_loop.ask(move |host, _| {
             let signals = host.updates.0.get_mut(&container)?;
-            signals.cancelled_by = acting::current();
+            (signals.cancelled_by, signals.rolls_back) = (acting::current(), rolls_back);
             Some(signals.clone())
         });
         let Some(Signals { cancel, done, .. }) = signals.await? else { return Ok(()) };

@@ -8,7 +8,7 @@ use godwit_api::operation::revision::TrialOptions;
 use godwit_api::view::Health;
 use godwit_containers::traits::{LifecycleOps, StateOps};
 use godwit_containers::{LogLine, Logs, State};
-use godwit_protocol::ContainerId;
+use godwit_protocol::{ContainerId, Millis};
 use tokio_util::sync::CancellationToken;
 
 use crate::lifecycle::{Lifecycle, health_check};
@@ -18,14 +18,14 @@ use crate::problem::{engine, in_time};
 const PROBATION: Duration = Duration::from_secs(5);
 
 /// The default timeout. A health check usually fails long before.
-const TIMEOUT: Duration = Duration::from_secs(1800);
+pub(super) const TIMEOUT: Millis = Millis(1_800_000);
 
 pub(super) const POLL: Duration = Duration::from_millis(250);
 
 /// The most lines of a failed revision's log in the answer, and the most characters of each.
 const LOG_MAX: (u32, usize) = (10, 500);
 
-/// The cause of a rollback.
+/// The cause of a trial's failure.
 #[derive(Default)]
 pub(crate) struct Failure {
     /// The text for the ledger, which names no value of the specification.
@@ -35,6 +35,10 @@ pub(crate) struct Failure {
     pub log: Vec<String>,
     /// The error of the old revision, if that has not started either.
     pub unrevived: Option<ApiProblem>,
+    /// Whether the new revision stays in force, because it may have migrated the data in its volumes.
+    pub stays: bool,
+    /// Whether the update's task has ended with an earlier process of the site.
+    pub is_interruption: bool,
 }
 
 impl Failure {
@@ -64,7 +68,7 @@ enum Verdict {
 
 impl Criteria {
     fn timeout(&self) -> Duration {
-        self.options.timeout.map_or(TIMEOUT, |timeout| Duration::from_millis(timeout.0))
+        Duration::from_millis(self.options.timeout.unwrap_or(TIMEOUT).0)
     }
 
     /// The verdict after some time, if there is one. `state` is absent while the engine does not answer.
@@ -145,8 +149,6 @@ impl Lifecycle {
 
 #[cfg(test)]
 mod tests {
-    use godwit_protocol::Millis;
-
     use super::*;
 
     #[test]

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use godwit_api::view::{
     ChangeFleet, ChangeOutcome, ContainerView, Deploy, DockerContainerView, FleetChanged, FleetOptions, FleetState,
-    FleetView, KeyLoss, ProjectChange, Revise, RevisionOutcome, SlotState, SlotView, UpdateOrder, VolumeView,
+    FailureAction, FleetView, KeyLoss, ProjectChange, Revise, RevisionOutcome, SlotState, SlotView, UpdateOrder, VolumeView,
 };
 use godwit_options::build;
 use godwit_options::dependencies::DEPENDS_ON;
@@ -168,7 +168,7 @@ impl Fleets {
             self.losses.push(KeyLoss::new(&format!("services.{name}.deploy.mode"), &lost));
         } else if service.asks_for_fleet() {
             eprintln!("note: {name} is no fleet, so its containers are neither spread nor balanced: {reason}");
-        } else if (FleetOptions { replicas: None, ..options }) != FleetOptions::default() && !starts_first(service) {
+        } else if (FleetOptions { replicas: None, ..options }) != FleetOptions::default() && !starts_first(service) && !rolls_back(service) {
             eprintln!("note: {name} has one replica, so its keys for rollouts and replicas have no effect");
         }
         Ok(())
@@ -218,6 +218,11 @@ pub(super) fn starts_first(Service { fleet, deploy, .. }: &Service) -> bool {
     fleet.update.order == Some(UpdateOrder::StartFirst)
         && deploy.kind == Kind::Stateless
         && deploy.start_first_obstacle().is_none()
+}
+
+/// Whether a service's file asks for the rollback of any revision that fails.
+pub(super) fn rolls_back(service: &Service) -> bool {
+    service.fleet.update.failure_action == Some(FailureAction::Rollback)
 }
 
 /// The rows for the members of these slots, which are removed.

@@ -1,7 +1,7 @@
 //! Changes a service's container in place, and decides when that cannot work.
 
 use godwit_api::view::{
-    ChangeOutcome, ContainerState, Deploy, NOT_REVISABLE, Revise, Revised, RevisionOutcome, STALE_TAG,
+    ChangeOutcome, ContainerState, ContainerView, Deploy, NOT_REVISABLE, Revise, Revised, RevisionOutcome, STALE_TAG,
 };
 use godwit_options::{build, dependencies};
 use godwit_protocol::Millis;
@@ -86,6 +86,7 @@ impl Step<'_> {
             start: true,
             job: self.is_job,
             start_first: self.starts_first && !self.is_job,
+            roll_back: super::fleets::rolls_back(self.service),
             ..Revise::default()
         })
     }
@@ -156,6 +157,14 @@ impl Step<'_> {
             }
             Err(error) => error,
         };
+        // A revision that stays in force after its failure marks the step as done too.
+        if !undoing.is_empty()
+            && let Ok(view) = api.get::<ContainerView>(&["v1", "containers", &id], &[]).await
+            && view.revision != old.view.revision
+            && !view.updating
+        {
+            return Err(error);
+        }
         for undo in undoing {
             if let Err(error) = api.post_empty(&path, &undo).await {
                 eprintln!("note: {name} keeps the file's clients or protection: {error}");

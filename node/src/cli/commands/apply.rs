@@ -17,6 +17,7 @@ use crate::cli::changes::changes_table;
 #[command(after_help = "Examples:\n  godwit apply\n  godwit apply -f compose.yaml --dry-run\n\n\
     A service whose settings or image have changed is revised in place, and keeps its address, volumes and log.\n\
     If the new revision fails, it is rolled back, and the services after it are left as they are.\n\
+    A new image that has started on a written volume stays, because it may have migrated the data.\n\
     Exit code 1 also if a service that it creates or starts fails in its first second.")]
 pub struct ApplyArgs {
     /// The project

@@ -6,7 +6,7 @@ use std::fs::{self, DirBuilder, File};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
-use godwit_protocol::{ContainerId, Hash};
+use godwit_protocol::{ContainerId, Hash, ImageId};
 use serde::{Deserialize, Serialize};
 
 use crate::config::WithheldPorts;
@@ -33,7 +33,7 @@ pub struct UpdateIntent {
 pub enum UpdatePhase {
     /// The engine may have any mixture of the two revisions.
     Begun,
-    /// The new revision has passed its trial, and is on disk.
+    /// The new revision is on disk, and stays: it has passed its trial, or may have migrated the data in its volumes.
     Passed,
     /// The engine has the old revision alone.
     Undone,
@@ -55,6 +55,12 @@ impl UpdateEntry {
     /// The specification of the container that is set aside, once its successor has passed.
     pub fn replaced(&self) -> Option<Spec> {
         self.old.spec().ok().filter(|_| self.intent.restarts && self.phase == UpdatePhase::Passed)
+    }
+
+    /// Whether a revision with this image may migrate data: the image is another one, and the container writes volumes.
+    pub fn may_migrate(&self, image: ImageId) -> bool {
+        let mount_points = self.old.volumes.iter().map(|(at, _)| at.as_str());
+        self.old.spec().is_ok_and(|old| old.image.id != image && old.deploy.options.writes_volumes(mount_points))
     }
 
     /// Whether this is the specification from before the update.

@@ -45,6 +45,8 @@ pub enum UpdateStep {
     Install { spec: Box<Spec>, keeps_layer: bool },
     /// Makes the new revision durable.
     Pass,
+    /// Takes `Pass` back, so that the update can be undone.
+    Reopen,
     /// Kills a new container, and brings back the old one, stopped. Idempotent.
     Undo,
     /// Removes the old container if the new one has passed, or else undoes the update, and closes the journal. Idempotent.
@@ -115,13 +117,14 @@ impl<E: Engine> Containers<E> {
                 self.sync_engine().await?;
                 self.enter_phase(container, entry, UpdatePhase::Passed).await
             }
+            (UpdateStep::Reopen, Some(entry)) => journal.write(&UpdateEntry { phase: UpdatePhase::Begun, ..entry }),
             (UpdateStep::Undo, Some(entry)) => self.undo(container, entry).await,
             (UpdateStep::Close, Some(entry)) if entry.phase == UpdatePhase::Passed => {
                 self.remove_previous(container, &entry).await.and_then(|()| journal.close())
             }
             (UpdateStep::Close, Some(entry)) => self.undo(container, entry).await.and_then(|()| journal.close()),
             (UpdateStep::Undo | UpdateStep::Close, None) => journal.close(),
-            (UpdateStep::Install { .. } | UpdateStep::Pass, None) => Err(ErrorKind::Absent),
+            (UpdateStep::Install { .. } | UpdateStep::Pass | UpdateStep::Reopen, None) => Err(ErrorKind::Absent),
         }
     }
 

@@ -174,6 +174,9 @@ impl Commands {
         let (container, both) = (revised.container, [old, revision.spec.deploy.clone()]);
         let was_down = matches!(runtime.state(container).await, Ok(godwit_containers::State::Ended { .. }));
         if let Some(failure) = lifecycle.revise(revision).await? {
+            if failure.stays {
+                return Err(not_rolled_back(&both[1].name, revised.revision, base, failure));
+            }
             revised = rolled_back(Revised { revision: base, ..revised }, failure);
         } else if both[1].options.host.schedule.is_some() {
             // After a failure the keeper drops it, as a revision of an outdated base.
@@ -232,7 +235,7 @@ impl Commands {
     /// Cancels a container's update, and reports how that has ended.
     pub(crate) async fn cancel_update(&self, container: ContainerId) -> Result<Revised, ApiProblem> {
         let trial = self.context.ledger.borrow().trial(&container);
-        self.lifecycle.cancel_update(container).await?;
+        self.lifecycle.cancel_update(container, true).await?;
         let revision = self.event_loop.core(move |core| core.ledger.state().revision(&container)).await?;
         let mut revised = Revised::new(container, revision, RevisionOutcome::RolledBack);
         if !self.drop_waiting(&mut revised).await? && trial.is_none_or(|trial| trial == revision) {
@@ -267,11 +270,21 @@ impl Commands {
 }
 
 /// The answer to an update that has failed. `revised` names the revision that is in force.
-pub(super) fn rolled_back(mut revised: Revised, Failure { reason, detail, log, unrevived }: Failure) -> Revised {
+pub(super) fn rolled_back(mut revised: Revised, Failure { reason, detail, log, unrevived, .. }: Failure) -> Revised {
     let base = revised.revision;
     revised.notes.extend(unrevived.map(|problem| format!("revision {base} does not start either: {}", problem.error)));
     let reason = Some(detail.map_or_else(|| reason.clone(), |detail| format!("{reason}: {detail}")));
     Revised { outcome: RevisionOutcome::RolledBack, reason, log, ..revised }
+}
+
+/// The error of an update that has failed, and whose revision stays in force.
+fn not_rolled_back(name: &str, number: u32, base: u32, Failure { reason, detail, .. }: Failure) -> ApiProblem {
+    let detail = detail.map(|detail| format!(": {detail}")).unwrap_or_default();
+    ApiProblem::new(Kind::Failed, format!("revision {number} has not passed its trial, and stays in force: {reason}{detail}"))
+        .remedy(format!(
+            "its image may have migrated the data in its volumes. See `godwit logs {name}`; `godwit rollback {name}` starts \
+             revision {base} on the volumes as they are"
+        ))
 }
 
 /// Counts a revision's changed limits against its operator's budget, for as long as the result is kept.

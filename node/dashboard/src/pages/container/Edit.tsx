@@ -77,7 +77,7 @@ function EditForm(props: { view: View; spec: Schemas["SpecView"] }) {
           <div className="form">
             <p className="muted">
               Its address, volumes and log stay; its memory and its other files do not. If the new revision fails, the
-              present one runs again.
+              present one runs again, unless a new image has started on its volumes.
             </p>
             <TextInput
               label="Image"

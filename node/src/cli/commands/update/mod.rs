@@ -6,7 +6,7 @@ mod revision_args;
 
 use clap::{ArgGroup, Args};
 use godwit_api::view::{
-    ChangeFleet, ContainerView, FleetOptions, OnSiteLoss, Revise, Revised, RevisionOutcome, Rollback, Update,
+    ChangeFleet, ContainerView, FailureAction, FleetOptions, OnSiteLoss, Revise, Revised, RevisionOutcome, Rollback, Update,
     UpdateOrder, Updated,
 };
 use godwit_options::build;
@@ -39,7 +39,8 @@ Examples:
 
 Whatever is not given stays as it is. Clients, constraints and protection change while the container runs.
 A restart keeps its address, volumes and log. A new image, environment or command recreates it, as in Docker, without
-its other files. A revision that does not start, exits or does not become healthy is rolled back.")]
+its other files. A revision that does not start, exits or does not become healthy is rolled back.
+Once a new image has started on a written volume it stays, because it may have migrated the data: `godwit rollback` returns.")]
 pub struct UpdateArgs {
     /// Container name, id or unique id prefix, or a fleet's name
     pub container: String,
@@ -61,7 +62,7 @@ pub struct UpdateArgs {
     /// Check the new revision and get its image, but change nothing
     #[arg(long, conflicts_with_all = ["add", "remove", "on_site_loss", "checkpoint_every", "sites", "operators", "require", "pin"])]
     dry_run: bool,
-    /// The time that the new revision has to become healthy [default: until its health check has failed]
+    /// The time that the new revision has to become healthy [default: until its health check has failed; 30m for a new image on a written volume]
     #[arg(long, value_name = "TIME", value_parser = input::duration)]
     timeout: Option<Millis>,
     #[command(flatten)]
@@ -97,12 +98,12 @@ pub async fn update(api: &ApiClient, args: UpdateArgs, out: Out) -> Result<(), C
         let revise = request.or(args.dry_run.then(|| build!(Revise { dry_run: true, ..Revise::default() })));
         return fleet_changes::run(api, Some(&fleet), &fleet_change(revise, update, options)?, args.wait, out).await;
     }
-    let start_first = starts_first(name, options, request.is_some())?;
+    let (start_first, roll_back) = single_policy(name, options, request.is_some())?;
     let Some(request) = request else {
         let (updated, summary) = update_placement(api, name, &update, out).await?;
         return out.show(&updated, |_| format!("{summary}\n"));
     };
-    let request = build!(Revise { start_first, ..request });
+    let request = build!(Revise { start_first, roll_back, ..request });
     if update != Update::default() {
         // The check comes first, so that a mistake in either part changes nothing.
         revise(api, name, "revisions", &build!(Revise { dry_run: true, ..request.clone() }), out).await?;
@@ -122,17 +123,18 @@ fn fleet_change(revise: Option<Revise>, update: Update, options: FleetOptions) -
     Ok(ChangeFleet { revise, options, constraints, on_site_loss, checkpoint_every_ms, ..ChangeFleet::default() })
 }
 
-/// Of a fleet's flags a single container takes only the order, and only for this update.
-fn starts_first(name: &str, mut options: FleetOptions, has_revision: bool) -> Result<bool, CliError> {
+/// Of a fleet's flags a single container takes only these two, for this update: whether it starts first, and is always rolled back.
+fn single_policy(name: &str, mut options: FleetOptions, has_revision: bool) -> Result<(bool, bool), CliError> {
+    let action = options.update.failure_action.take_if(|action| has_revision && *action == FailureAction::Rollback);
     let order = options.update.order.take_if(|_| has_revision).and(options.rollback.order.take());
     if options != FleetOptions::default() {
         return Err(CliError::Input {
             what: name.to_owned(),
             reason: "it is no fleet, and so keeps no policy of updates or replicas".to_owned(),
-            remedy: "`godwit fleets` lists the fleets; give `--update-order` together with the change".to_owned(),
+            remedy: "`godwit fleets` lists the fleets; give `--update-order` or `--update-failure-action rollback` together with the change".to_owned(),
         });
     }
-    Ok(order == Some(UpdateOrder::StartFirst))
+    Ok((order == Some(UpdateOrder::StartFirst), action.is_some()))
 }
 
 /// Changes clients, constraints and protection, and describes the result.
