@@ -163,7 +163,12 @@ fn a_lone_site_keeps_its_containers_memory_through_a_reboot() -> Result<()> {
     node.stop()?;
     has_no_process(node)?;
     lab.power_off(node.site())?;
-    node.power_on()?;
+    // On a poorer processor it sleeps on.
+    let poorer = node.clone().with_variables(&["TEST_CPU_WITHOUT=popcnt"]);
+    poorer.power_on()?;
+    mesh.until("the misfit is reported", LONG, |_| poorer.complains("`godwit migrate` it to a site that fits"))?;
+    poorer.stop()?;
+    node.start()?;
     // No packet is needed.
     mesh.until("it runs again", LONG, |mesh| inspect::quiet(&mesh.nodes, "s1"))?;
     workload.check(&before)

@@ -38,7 +38,7 @@ pub trait SleepOps: Send + Sync {
     fn sleep(&self, members: Vec<ContainerId>, platform: Platform, ends_at_boot: bool) -> Answer<'_, ()>;
 
     /// Wakes a container with its group, and returns once they have all their pages. If they cannot be resumed they are started
-    /// from their files, and [`Sleepers::losses`] says why. A no-op if they are awake.
+    /// from their files, and [`Sleepers::losses`] says why. On a machine that does not fit they sleep on. A no-op if they are awake.
     fn wake(&self, container: ContainerId, platform: Platform) -> Answer<'_, ()>;
 
     /// Has the engine start a sleeper and its group up to their restore, so that they wake sooner. A no-op if they are awake.

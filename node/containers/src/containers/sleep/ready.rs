@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use godwit_checkpoint::inventory::Obstacle;
 use godwit_protocol::ContainerId;
 use godwit_protocol::capacity::Platform;
 use godwit_protocol::sleep::Phase;
@@ -86,7 +87,7 @@ impl<E: Engine> Containers<E> {
         for container in sleep.running() {
             let checkpoint = self.sleepers.checkpoint(container);
             let processes = on_thread(move || checkpoint.expect_processes()).await.map_err(Failure::of)?;
-            processes.admit(NeedsBook(&self.config), container, platform).await.map_err(Failure::of)?;
+            processes.admit(NeedsBook(&self.config), container, platform).await.map_err(unadmitted)?;
             streams.push((container, processes.stdio));
         }
         for member in &sleep.members {
@@ -99,4 +100,13 @@ impl<E: Engine> Containers<E> {
         self.free_reserved_ports(sleep);
         Ok(all(streams.iter().map(|(container, stdio)| self.begin_start(*container, stdio))).await?)
     }
+}
+
+/// Lets a sleeper whose checkpoint does not fit this machine sleep on. It has had no stop signal, so its memory may hold the only copy
+/// of its last writes.
+fn unadmitted(cause: ErrorKind) -> Failure {
+    let ErrorKind::Unsupported(misfit) = cause else { return Failure::of(cause) };
+    let remedy = "`godwit migrate` it to a site that fits. To give up its memory and start it from its files, `godwit stop` and \
+                  `godwit start` it; in a group, `godwit rm --force` a member";
+    Failure::Passing(Obstacle::of_container(format!("sleeps on, because {misfit}"), remedy).into())
 }
