@@ -193,7 +193,10 @@ fn a_name_leads_to_healthy_members_and_start_first_drops_no_request() -> Result<
     resolves(&[&held, &far])?;
 
     under_load(&[first, mesh.node(2)], || {
-        says("godwit update web -e VERSION=2", "web is at revision 2 (2 of 2 ready), in recreated containers: env.VERSION")?;
+        says(
+            "godwit update web -e VERSION=2",
+            "web is at revision 2 (2 of 2 ready), in recreated containers: env.VERSION",
+        )?;
         ensure!(member_at("s1")?.1 != held, "no successor has started");
         ask_held()?;
         says("! godwit update web -- --no-such-flag", "it is rolled back to revision 2")?;

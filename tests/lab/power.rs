@@ -98,6 +98,11 @@ fn a_shutdown_puts_a_service_to_sleep_and_the_boot_wakes_it_once_its_dependency_
     node.put("/tmp/compose.yaml", HALF_ASLEEP.as_bytes())?;
     says(&mesh, "mkdir /run/shared; touch /run/shared/ready; godwit apply", "boot-app created")?;
     says(&mesh, "godwit exec boot-app -- sh -c 'echo kept >/dev/shm/memory'", "")?;
+    // The host path keeps this job from sleeping, and it answers the stop signal with exit code 0.
+    let job = "godwit deploy --name job --schedule '0 0 29 2 *' -v /run/shared:/shared shell -- \
+        sh -c 'trap \"exit 0\" TERM; : >/shared/began; sleep infinity & wait'";
+    says(&mesh, &format!("{job}; godwit start job"), "")?;
+    mesh.until("the job runs", LONG, |_| host.shell("test -e /run/shared/began"))?;
     host.shell("printf '#!/bin/sh\necho stopping\n' | install /dev/stdin /usr/bin/systemctl")?;
     node.stop()?;
     host.lab().power_off(host)?;
@@ -114,5 +119,7 @@ fn a_shutdown_puts_a_service_to_sleep_and_the_boot_wakes_it_once_its_dependency_
     is_asleep(true)?;
     host.shell("touch /run/shared/ready")?;
     mesh.until("the service wakes without a packet", LONG, |_| is_asleep(false))?;
+    mesh.until("the job's run begins again", LONG, |_| host.shell("test -e /run/shared/began"))?;
+    says(&mesh, "godwit history job", "interrupted")?;
     says(&mesh, "godwit exec boot-app -- cat /dev/shm/memory", "kept")
 }

@@ -124,7 +124,11 @@ fn a_service_is_updated_at_another_operators_site_and_an_unhealthy_version_is_ro
     let said = home.show(&words("update web --image app:2 -e TAG=b"))?;
     ensure!(said.contains("in a recreated container"), "{said}");
     prints(home, "web", "echo layer >>/mark", "")?;
-    fails(home, &format!("update web --image {SICK}"), "did not become healthy: its health check exits with code 1. sick")?;
+    fails(
+        home,
+        &format!("update web --image {SICK}"),
+        "did not become healthy: its health check exits with code 1. sick",
+    )?;
     runs(home, "web", "2")?;
     prints(home, "web", "cat /mark", "layer")?;
 
@@ -343,7 +347,8 @@ fn a_start_that_fails_after_a_power_cut_in_a_trial_is_tried_again() -> Result<()
     home.site().shell(plug_in)?;
     deploy(home, "web", "--device /srv/sensor:/dev/sensor")?;
     home.post("/v1/containers/web/revisions", r#"{"patch": {"options": {"restart": "no"}}}"#)?;
-    let mut update = begin(&mesh, home, &format!("update web --image {SICK} --timeout 10m"), "the new revision has started")?;
+    let mut update =
+        begin(&mesh, home, &format!("update web --image {SICK} --timeout 10m"), "the new revision has started")?;
     home.site().shell("rm /srv/sensor; sync")?;
     home.power_off()?;
     update.kill().and_then(|()| update.wait())?;

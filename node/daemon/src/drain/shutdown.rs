@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use godwit_api::error::ApiProblem;
 use godwit_api::view::{DrainOutcome, DrainReport};
+use godwit_containers::containers::job::StopCause;
 use godwit_containers::teardown;
 use godwit_options::clock::now;
 use godwit_protocol::Millis;
@@ -50,6 +51,11 @@ impl Lifecycle {
 pub(crate) async fn end_containers(context: &SiteContext, platform: &Platform, began: Instant) {
     if context.config.sleep_on_shutdown {
         crate::sleep::sleep_until_boot(context, platform, began).await;
+    }
+    // A job may answer its stop signal with exit code 0, although its run is not complete.
+    let local: Vec<_> = context.ledger.borrow().containers_of(&context.me).map(|(id, _)| *id).collect();
+    for container in local.into_iter().filter(|id| !context.sleepers().is_asleep(id)) {
+        context.note_stop(container, StopCause::System).await;
     }
     // No engine stops the containers at shutdown, and systemd would wait 90 s for each one that ignores SIGTERM.
     match teardown::stop_containers(&context.runtime).await {

@@ -140,8 +140,10 @@ impl Drafting {
         let new = self.state.defined_fleet(&site.context.me, self.id, &definition, now());
         let new = new.or_else(|refusal| self.despite_name(refusal, &definition))?;
         notes.extend(self.closed_ports(&new));
-        let (changes, restarts, recreates) =
-            drafted.and_then(|its| its.changes).map(|its| (its.fields, its.restarts, its.recreates)).unwrap_or_default();
+        let (changes, restarts, recreates) = drafted
+            .and_then(|its| its.changes)
+            .map(|its| (its.fields, its.restarts, its.recreates))
+            .unwrap_or_default();
         let mut changed = FleetChanged {
             fleet: site.reads.fleet(&new).await?,
             outcome: RevisionOutcome::Unchanged,
@@ -242,7 +244,12 @@ impl Drafting {
     /// The specification after the request's edits; none if it makes none.
     async fn draft(&self, terms: &Terms, notes: &mut Vec<String>) -> Result<Option<Drafted>, ApiProblem> {
         let ChangeFleet { revise, on_site_loss, checkpoint_every_ms, restart, recreate, .. } = &self.request;
-        if self.old.is_some() && revise.is_none() && on_site_loss.is_none() && checkpoint_every_ms.is_none() && !restart && !recreate
+        if self.old.is_some()
+            && revise.is_none()
+            && on_site_loss.is_none()
+            && checkpoint_every_ms.is_none()
+            && !restart
+            && !recreate
         {
             return Ok(None);
         }
@@ -322,7 +329,8 @@ impl Drafting {
             deploy.mode.take_if(|mode| mode.uses_postcopy());
         }
         for (label, is_asked) in [(RESTARTS, request.restart), (RECREATIONS, request.recreate)] {
-            let count = draft.present.options.labels.get(label).and_then(|count| count.parse::<u32>().ok()).unwrap_or(0);
+            let count =
+                draft.present.options.labels.get(label).and_then(|count| count.parse::<u32>().ok()).unwrap_or(0);
             let count = Some(count.saturating_add(is_asked.into())).filter(|count| *count > 0);
             deploy.options.labels.extend(count.map(|count| (label.to_owned(), count.to_string())));
         }

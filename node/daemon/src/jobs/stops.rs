@@ -10,6 +10,7 @@ use godwit_protocol::ContainerId;
 use tracing::warn;
 
 use crate::activity::Claim;
+use crate::context::SiteContext;
 use crate::lifecycle::Lifecycle;
 use crate::loop_core::{Completion, LoopCore};
 use crate::problem::engine;
@@ -22,20 +23,24 @@ pub(super) fn is_over_limit(ledger: &Ledger, container: &ContainerId, log: &JobL
     log.open_run().zip(time_limit(ledger, container)).is_some_and(|(run, limit)| now().since(run.started).0 >= limit.0)
 }
 
-impl Lifecycle {
+impl SiteContext {
     /// Records why a running job is about to be stopped. Does nothing for any other container.
     pub(crate) async fn note_stop(&self, container: ContainerId, cause: StopCause) {
-        let Some(log) = self.job_logs().get(container).filter(JobLog::is_open) else { return };
-        if matches!(self.context.runtime.state(container).await, Ok(State::Ended { .. })) {
+        let Some(log) = self.runtime.job_logs().get(container).filter(JobLog::is_open) else { return };
+        if matches!(self.runtime.state(container).await, Ok(State::Ended { .. })) {
             return;
         }
         // A full disk must not prevent the stop.
-        if let Err(error) = self.job_logs().update(container, &log.schedule, move |log| log.note_stop(cause)).await {
+        if let Err(error) =
+            self.runtime.job_logs().update(container, &log.schedule, move |log| log.note_stop(cause)).await
+        {
             warn!(%container, %error, "cannot record why a job's run is stopped: it will not be repeated");
         }
     }
+}
 
-    /// Takes that record back after a stop that has failed, so that a run which completes is not repeated.
+impl Lifecycle {
+    /// Takes the record of a stop back after its failure, so that a run which completes is not repeated.
     pub(crate) async fn forget_stop(&self, container: ContainerId) {
         let Some(log) = self.job_logs().get(container).filter(JobLog::is_open) else { return };
         if let Err(error) = self.job_logs().update(container, &log.schedule, JobLog::forget_stop).await {
@@ -50,7 +55,7 @@ impl Lifecycle {
             // An operator's restart may have come first in the queue.
             let log = self.job_logs().get(container);
             if log.is_some_and(|log| is_over_limit(&self.context.ledger.borrow(), &container, &log)) {
-                self.note_stop(container, StopCause::TimeLimit).await;
+                self.context.note_stop(container, StopCause::TimeLimit).await;
                 claim.stop().await.map_err(engine)?;
                 inspection.await;
             }

@@ -95,7 +95,7 @@ impl Lifecycle {
                 );
                 return Err(fault.remedy("`godwit health` shows how to resume it at the source"));
             }
-            this.note_stop(container, cause).await;
+            this.context.note_stop(container, cause).await;
             let stopped = held.stop().await;
             if stopped.as_ref().is_err_and(|error| !error.cause.is_unclear()) {
                 // The container still runs, so it must also be started after a reboot.

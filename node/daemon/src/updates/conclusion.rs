@@ -62,7 +62,8 @@ impl Lifecycle {
         let entry = entry.map(|entry| (entry.intent, entry.phase));
         let is_kept = matches!(entry, Some((intent, UpdatePhase::Passed)) if intent.revision == Some(in_force));
         // A revision that has passed before its start may not have started.
-        if let Some((intent, phase)) = entry.filter(|(intent, _)| !is_kept || intent.revives && failure.is_interruption) {
+        if let Some((intent, phase)) = entry.filter(|(intent, _)| !is_kept || intent.revives && failure.is_interruption)
+        {
             failure.unrevived = self.settle(claim, intent, phase, is_kept).await?;
         }
         if let Some(number) = trial {

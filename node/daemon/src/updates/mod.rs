@@ -94,7 +94,8 @@ impl LifecycleHost {
             let this = self.handle.clone();
             let claim = this.context.claims.impose(container, Activity::Update, None);
             self.spawn_update(claim, move |claim, _| async move {
-                let mut failure = Failure { is_interruption: true, ..Failure::new("its site was interrupted during the update") };
+                let mut failure =
+                    Failure { is_interruption: true, ..Failure::new("its site was interrupted during the update") };
                 this.conclude(&claim, &mut failure).await
             });
         }
@@ -211,7 +212,8 @@ impl Lifecycle {
         let (is_job, image) = (spec.deploy.options.host.schedule.is_some(), spec.image.id);
         let repeats =
             self.event_loop.ask(move |host, _| host.supervisor.restarts_after(&container, 0)).await == Ok(true);
-        let install = move |_: &LoopCore, claim| async move { this.install(&claim, spec, number, restarts, keeps_layer).await };
+        let install =
+            move |_: &LoopCore, claim| async move { this.install(&claim, spec, number, restarts, keeps_layer).await };
         let before = self.take_turn(claim, install).await.map_err(Failure::of("the engine has refused it"))?;
         info!(%container, number, "update: the new revision is installed");
 
@@ -262,7 +264,14 @@ impl Lifecycle {
     }
 
     /// Gives the engine a new specification, and returns the container's state before that.
-    async fn install(&self, claim: &Claim, spec: Spec, number: u32, restarts: bool, keeps_layer: bool) -> Result<State, ApiProblem> {
+    async fn install(
+        &self,
+        claim: &Claim,
+        spec: Spec,
+        number: u32,
+        restarts: bool,
+        keeps_layer: bool,
+    ) -> Result<State, ApiProblem> {
         let (container, policy, runtime) = (spec.deploy.container, spec.deploy.options.restart, &self.context.runtime);
         let before = runtime.state(container).await.map_err(engine)?;
         self.open_journal(claim, Some(number), restarts, restarts && before == State::Running).await?;

@@ -5,8 +5,9 @@
 use std::collections::BTreeMap;
 
 use godwit_api::view::{
-    ChangeFleet, ChangeOutcome, ContainerView, Deploy, DockerContainerView, FleetChanged, FleetOptions, FleetState,
-    FailureAction, FleetView, KeyLoss, ProjectChange, Revise, RevisionOutcome, SlotState, SlotView, UpdateOrder, VolumeView,
+    ChangeFleet, ChangeOutcome, ContainerView, Deploy, DockerContainerView, FailureAction, FleetChanged, FleetOptions,
+    FleetState, FleetView, KeyLoss, ProjectChange, Revise, RevisionOutcome, SlotState, SlotView, UpdateOrder,
+    VolumeView,
 };
 use godwit_options::build;
 use godwit_options::dependencies::DEPENDS_ON;
@@ -168,7 +169,10 @@ impl Fleets {
             self.losses.push(KeyLoss::new(&format!("services.{name}.deploy.mode"), &lost));
         } else if service.asks_for_fleet() {
             eprintln!("note: {name} is no fleet, so its containers are neither spread nor balanced: {reason}");
-        } else if (FleetOptions { replicas: None, ..options }) != FleetOptions::default() && !starts_first(service) && !rolls_back(service) {
+        } else if (FleetOptions { replicas: None, ..options }) != FleetOptions::default()
+            && !starts_first(service)
+            && !rolls_back(service)
+        {
             eprintln!("note: {name} has one replica, so its keys for rollouts and replicas have no effect");
         }
         Ok(())
@@ -415,7 +419,15 @@ impl Step<'_> {
                 fleet.renews() && action != Action::Created,
             );
             let recreates = restarts && changed.recreates;
-            ProjectChange { changes, restarts, recreates, outcome, reason, losses: self.losses.clone(), ..row(slot, action) }
+            ProjectChange {
+                changes,
+                restarts,
+                recreates,
+                outcome,
+                reason,
+                losses: self.losses.clone(),
+                ..row(slot, action)
+            }
         };
         let replaced = fleet.replaced.iter().map(|one| super::removal(&one.view, self.outcome));
         let gone = removals(before, self.outcome)

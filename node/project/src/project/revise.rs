@@ -112,7 +112,8 @@ impl Step<'_> {
         if old.spec.options.labels.iter().filter(is_users).eq(self.wanted.options.labels.iter().filter(is_users)) {
             self.changes.retain(|name| !name.starts_with("options.labels"));
         }
-        if (skip_image || self.is_built) && super::images::plan_unseen(self.image, old.view.image_id, &mut self.changes) {
+        if (skip_image || self.is_built) && super::images::plan_unseen(self.image, old.view.image_id, &mut self.changes)
+        {
             (self.restarts, self.recreates) = (true, true);
         }
         self.after_run = self.restarts && old.view.schedule.is_some() && old.view.state == ContainerState::Running;

@@ -111,7 +111,9 @@ impl<E: Engine> Containers<E> {
         match (step, journal.read()?) {
             (UpdateStep::Begin(intent), None) => journal.begin(&self.first_entry(container, intent).await?),
             (UpdateStep::Begin(_), Some(_)) => Err(ErrorKind::Unsupported("its last update has not ended".into())),
-            (UpdateStep::Install { spec, keeps_layer }, Some(entry)) if entry.intent.restarts => self.replace(entry, &spec, keeps_layer).await,
+            (UpdateStep::Install { spec, keeps_layer }, Some(entry)) if entry.intent.restarts => {
+                self.replace(entry, &spec, keeps_layer).await
+            }
             (UpdateStep::Install { spec, .. }, Some(_)) => self.adjust(&spec).await,
             (UpdateStep::Pass, Some(entry)) => {
                 self.sync_engine().await?;

@@ -59,7 +59,8 @@ fn orders() -> [RevisionOrder; 3] {
     mesh.say(0, Message::Register(register(1)));
     let revision = mesh.state.next_revision(&container(1), Time(9)).unwrap();
     let signed = Signed::sign(&MESH, &key(0), revision).unwrap().into_signed();
-    let trial = TrialOptions { start: true, job: false, start_first: false, roll_back: false, timeout: Some(Millis(5000)) };
+    let trial =
+        TrialOptions { start: true, job: false, start_first: false, roll_back: false, timeout: Some(Millis(5000)) };
     let order = |image, offered, signed| RevisionOrder { deploy: deploy(), base: 1, image, offered, trial, signed };
     [
         order(ImageChoice::Present, None, None),

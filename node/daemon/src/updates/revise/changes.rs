@@ -179,9 +179,7 @@ mod tests {
             options: serde_json::from_value(options).unwrap(),
             ..Deploy::new(Text::clipped("app:1"), MilliCpu(0), Bytes(0), Millis(100))
         };
-        let file = |path: &str, content: &str| {
-            serde_json::json!({ "files": [{ "path": path, "content": content, "mode": 292, "uid": 0, "gid": 0 }] })
-        };
+        let file = |path: &str, content: &str| serde_json::json!({ "files": [{ "path": path, "content": content, "mode": 292, "uid": 0, "gid": 0 }] });
         let (plain, label) = (serde_json::json!({}), |key: &str| serde_json::json!({ "labels": { key: "1" } }));
         for (old, new, recreates) in [
             (file("/a", "YQ=="), file("/a", "Yg=="), false),

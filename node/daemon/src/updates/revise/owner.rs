@@ -115,7 +115,13 @@ impl Commands {
             order.trial.start_first.then(|| self.substitute_for(&state, container, &deploy)).transpose()?;
         let Some(signed) = order.signed.clone() else {
             let (ports, port_addresses) = (deploy.ports, deploy.options.network.port_addresses);
-            return self.answer(Ok(Prepared { image, architecture: ARCH.to_owned(), ports, port_addresses, keeps_layer }));
+            return self.answer(Ok(Prepared {
+                image,
+                architecture: ARCH.to_owned(),
+                ports,
+                port_addresses,
+                keeps_layer,
+            }));
         };
 
         let recorded = state.container(&container).ok_or_else(|| unknown(&container))?.register.image.id;

@@ -6,8 +6,8 @@ mod revision_args;
 
 use clap::{ArgGroup, Args};
 use godwit_api::view::{
-    ChangeFleet, ContainerView, FailureAction, FleetOptions, OnSiteLoss, Revise, Revised, RevisionOutcome, Rollback, Update,
-    UpdateOrder, Updated,
+    ChangeFleet, ContainerView, FailureAction, FleetOptions, OnSiteLoss, Revise, Revised, RevisionOutcome, Rollback,
+    Update, UpdateOrder, Updated,
 };
 use godwit_options::build;
 use godwit_project::client::containers::{pending_note, revise};
