@@ -112,10 +112,13 @@ fn commit_proposal(site: &Node, peer: &Node, directory: &Path, state: &Value) ->
     })
 }
 
+/// Values of fields that are documented as null where set-aside data never expires, which is so at every site.
+const NULL: [&str; 2] = ["aside list\t$.items[].collected_in_ms number", "aside list\t$.keep_ms number"];
+
 /// Runs each command of an `output.txt` and looks for the fields that the release printed.
 pub fn check_output(text: &str, site: &Node, directory: &Path) -> Result<()> {
     let mut commands = BTreeMap::<_, BTreeSet<_>>::new();
-    for (command, field) in text.lines().filter_map(|line| line.split_once('\t')) {
+    for (command, field) in text.lines().filter(|line| !NULL.contains(line)).filter_map(|line| line.split_once('\t')) {
         commands.entry(command).or_default().insert(field.to_owned());
     }
     ensure!(!commands.is_empty(), "output.txt is empty");
