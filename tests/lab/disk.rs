@@ -24,7 +24,7 @@ fn mesh_with(settings: Settings) -> Result<Mesh> {
     let lab = Lab::up(2, &["--disk", "1G"])?;
     let nodes: Vec<Node> = (1..=2).map(|number| Node::in_lab(&lab.site(number))).collect();
     nodes[1].run_with(vec!["--set".to_owned(), "engine=runc".to_owned()]);
-    let mesh = Mesh::found(nodes, &settings.with("api_listen", "127.0.0.1:4180").with("shared_images", "tools*"))?;
+    let mesh = Mesh::found(nodes, &settings.with("api_listen", "127.0.0.1:4180"))?;
     for node in &mesh.nodes {
         node.say(&["load", &make_image(node, "tools", 0)?])?;
     }
@@ -32,7 +32,9 @@ fn mesh_with(settings: Settings) -> Result<Mesh> {
 }
 
 fn limited_mesh() -> Result<Mesh> {
-    mesh_with(Settings::usual().with("guest_disk_mb", 64).with("ledger_reserve_mb", 128))
+    mesh_with(
+        Settings::usual().with("guest_disk_mb", 64).with("ledger_reserve_mb", 128).with("shared_images", "tools*"),
+    )
 }
 
 /// A deployer at one site.
@@ -198,7 +200,7 @@ fn deleted_files_inodes_and_kept_volumes_count() -> Result<()> {
 
 #[test]
 fn the_ledger_commits_on_a_disk_that_the_operators_own_container_has_filled() -> Result<()> {
-    let mesh = limited_mesh()?;
+    let mesh = mesh_with(Settings::usual().with("ledger_reserve_mb", 128))?;
     for node in &mesh.nodes {
         let staff = User::of(None, &mesh, node)?;
         let [hog, idle] = ["hog", "idle"].map(|name| format!("{name}-{}", node.name));
@@ -388,7 +390,7 @@ fn pulls_count_and_an_unused_one_makes_way() -> Result<()> {
 
 #[test]
 fn a_very_deep_volume_is_removed() -> Result<()> {
-    let mesh = mesh_with(Settings::usual())?;
+    let mesh = mesh_with(Settings::usual().with("shared_images", "tools*"))?;
     let node = mesh.node(2);
     let acme = User::of(Some("acme"), &mesh, node)?;
     acme.deploy("deep", "tools")?;

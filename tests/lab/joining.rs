@@ -194,10 +194,11 @@ fn a_lost_ephemeral_site_is_removed_with_its_every_site_member_and_stays_for_any
     let (lab, settings) = (Lab::up(3, &["--no-engine"])?, Settings::usual().with("engine", "runc"));
     let mut mesh = Mesh::up(Node::in_lab(&lab.site(1)), &settings)?;
     let first = mesh.node(1).clone();
-    let token = setup::invite(&first, &["--ephemeral", "--uses", "2", "--commands"])?;
+    let invited = first.post("/v1/invitations", r#"{"ephemeral":true,"uses":2,"commands":true}"#)?;
+    let token = invited["token"].as_str().context("no token")?;
     for number in 2..=3 {
         let node = Node::in_lab(&lab.site(number));
-        run(&mut setup::command(&node, &["join", &token], &settings)?)?;
+        run(&mut setup::command(&node, &["join", token], &settings)?)?;
         mesh.add(node)?;
     }
     workload::load_image(first.site())?;
