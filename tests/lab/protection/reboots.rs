@@ -42,19 +42,14 @@ fn a_rebooted_owner_restarts_from_a_writable_layer_that_is_newer_than_the_checkp
     mesh.until("the site reports the lost memory", LONG, |_| reports_memory_loss(scene.witness, scene.owner))
 }
 
-/// With containerd's image store only a start shows where the layer is, and a taken port fails that start.
+/// A taken port fails each start, and containerd's image store names no layer of a container that does not run.
 #[test]
-fn a_rebooted_owner_removes_no_container_whose_files_it_cannot_reach_yet() -> Result<()> {
+fn a_rebooted_owner_sets_aside_the_files_of_a_container_that_it_cannot_start() -> Result<()> {
     let mesh = Mesh::in_lab(4, &["--newest-docker", "1"], &Settings::usual())?;
     let scene = Scene::new(&mesh, &small().with("--publish", "8080:8080"), RARELY)?;
     scene.write()?;
     reboot(&scene, scene.fourth(), &rival())?;
     scene.continues_from(&scene.copied)?;
-    mesh.until("the owner has tried to end its copy", LONG, |_| {
-        ensure!(scene.owner.logged("cannot end a container's old copy")? > 0, "no attempt has failed");
-        Ok(())
-    })?;
-    scene.owner.site().shell("docker rm --force rival")?;
     keeps_newer_files_aside(&scene)
 }
 
