@@ -20,7 +20,8 @@ pub const SERVICE_LIMITS: (MilliCpu, Bytes) = (MilliCpu(500), Bytes(512 << 20));
 pub struct SiteDefaults {
     has_fixed_limits: bool,
     pub has_rules_3: bool,
-    pub has_rules_6: bool,
+    /// Whether the site's program is of release 0.5.0 or later, under whatever rules.
+    pub is_release_5: bool,
     pub has_networks: bool,
     pub has_name_servers: bool,
     limits_note: Once,
@@ -33,7 +34,7 @@ impl SiteDefaults {
         Ok(Self {
             has_fixed_limits: !status.default_limits.none,
             has_rules_3: status.rules >= RECOVERY_RULES,
-            has_rules_6: status.rules >= 6,
+            is_release_5: status.version.split('.').map(|part| part.parse::<u32>().unwrap_or(0)).ge([0, 5]),
             has_networks: status.rules >= NETWORK_RULES,
             has_name_servers: status.rules >= DNS_RULES,
             limits_note: Once::new(),

@@ -182,7 +182,7 @@ impl<'a> Plan<'a> {
         let fleet_keys: Vec<_> = fleets.steps.keys().cloned().collect();
         let skipped = Skipped::find(api, project, &own, tenant.as_deref(), flags, out).await?;
         let mut plan = Self { tenant, strangers, recreates_all, skipped, fleets, composed, ..Self::default() };
-        plan.can_allow_older = defaults.has_rules_6;
+        plan.can_allow_older = defaults.is_release_5;
         for service in &project.services {
             if plan.skipped.has(&service.container_name())
                 || service.is_further_replica() && fleet_keys.contains(&service.name)
