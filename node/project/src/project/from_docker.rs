@@ -256,7 +256,7 @@ pub(super) async fn take_over(
     Err(failure)
 }
 
-/// Keeps a boot from starting Docker's stopped containers beside the services that this run has made of them.
+/// Keeps a boot from starting Docker's stopped containers beside the services that are to replace them.
 pub(super) async fn keep_stopped(api: &ApiClient, project: &str, plan: &Plan<'_>) -> Result<(), CliError> {
     let is_new = |step: &&Step<'_>| step.action == Action::Created || step.is_new_fleet();
     let is_replaced = |one: &&DockerContainerView| {

@@ -110,10 +110,10 @@ pub async fn apply(api: &ApiClient, project: &Project, flags: &ApplyFlags, out: 
             executed => executed.err(),
         }
     };
-    let failure = match failure {
-        None if !flags.dry_run => from_docker::keep_stopped(api, &project.name, &plan).await.err(),
-        failure => failure,
-    };
+    // A failed takeover has given the project back. After any other failure, the services that were created stay.
+    let is_in_mesh = !flags.dry_run && (failure.is_none() || plan.in_docker.is_empty());
+    let kept_stopped = if is_in_mesh { from_docker::keep_stopped(api, &project.name, &plan).await } else { Ok(()) };
+    let failure = failure.or(kept_stopped.err());
     let orphans = plan.orphans.iter().enumerate();
     let removals =
         orphans.map(|(index, one)| removal(one, (index < plan.orphans_removed).then_some(ChangeOutcome::Done)));
