@@ -143,7 +143,7 @@ fn a_running_project_is_rehearsed_and_taken_over_or_given_back(mesh: &Mesh) -> R
 
 fn a_volume_without_a_name_brings_its_data(mesh: &Mesh) -> Result<()> {
     let script = "label=com.docker.compose; docker run -d --stop-signal KILL --name lone-db-1 --network none -v /data \
-            -l $label.project=lone -l $label.service=db shell sh -c 'echo rows >/data/x; exec sleep infinity'
+            -l io.godwit.mesh=committed -l $label.project=lone -l $label.service=db shell sh -c 'echo rows >/data/x; exec sleep infinity'
         echo 'services: { db: { image: shell, entrypoint: [sleep, infinity], volumes: [/data] } }' >lone.yaml
         godwit apply -p lone -f lone.yaml --from-docker; godwit exec lone-db cat /data/x";
     says(mesh.node(1), script, "rows").map(drop)

@@ -6,7 +6,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use godwit_api::view::is_anonymous_in_docker;
-use godwit_containers::engine::docker::LABEL_MESH;
+use godwit_containers::engine::docker::has_mesh_id;
 use godwit_deadline::program::within;
 use godwit_deadline::scaled;
 use godwit_options::is_path_volume;
@@ -44,9 +44,8 @@ impl Plan<'_> {
             return Ok(());
         }
         let filter = format!("label=com.docker.compose.project={project}");
-        let format =
-            format!(r#"{{{{.Label "{LABEL_MESH}"}}}}{{{{.Label "com.docker.compose.service"}}}},{{{{.Mounts}}}}"#);
-        let containers = docker(&["ps", "--all", "--no-trunc", "--filter", &filter, "--format", &format]).await;
+        let format = r#"{{.Names}} {{.Label "com.docker.compose.service"}},{{.Mounts}}"#;
+        let containers = docker(&["ps", "--all", "--no-trunc", "--filter", &filter, "--format", format]).await;
         let list = volumes::list(api, self.tenant.as_deref(), out).await?;
         let tenant = flags.tenant.as_ref().map(|name| format!(" --tenant {name}")).unwrap_or_default();
         let import = |from: &str, to: &str| {
@@ -79,10 +78,10 @@ impl Plan<'_> {
 }
 
 impl Step<'_> {
-    /// A volume without a name that a new service has in Docker. Each line is `SERVICE,MOUNT,...`, and begins with the
-    /// mesh's id if the container is Godwit's own.
+    /// A volume without a name that a new service has in Docker. Each line is `NAME SERVICE,MOUNT,...`.
     fn unnamed_in<'a>(&self, containers: &'a [String]) -> Option<&'a str> {
-        let lines = containers.iter().filter_map(|line| line.split_once(','));
+        let others = containers.iter().filter_map(|line| line.split_once(' ')).filter(|(name, _)| !has_mesh_id(name));
+        let lines = others.filter_map(|(_, rest)| rest.split_once(','));
         let own = lines.filter(|(service, _)| self.old.is_none() && *service == self.service.name);
         own.flat_map(|(_, mounts)| mounts.split(',')).find(|mount| is_anonymous_in_docker(mount))
     }

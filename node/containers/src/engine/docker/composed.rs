@@ -54,6 +54,11 @@ fn name_of(container: &ContainerSummary) -> Option<String> {
     names.find(|name| !name.contains('/')).or(container.id.as_deref()).map(str::to_owned)
 }
 
+/// Whether a container's name has a short id of the mesh. Its labels prove nothing, since `docker commit` passes them on.
+pub fn has_mesh_id(name: &str) -> bool {
+    name.split('.').skip(1).any(|part| part.get(..8).is_some_and(|id| id.bytes().all(|byte| byte.is_ascii_hexdigit())))
+}
+
 pub struct NamedVolume {
     /// None for another driver's volume or a mount, whose files are there only while a container runs.
     pub directory: Option<PathBuf>,
@@ -197,7 +202,7 @@ impl ComposedProject<'_> {
         let options = ListContainersOptionsBuilder::new().all(true).filters(&filters).build();
         let describe = |one: ContainerSummary| {
             let (name, labels) = (name_of(&one)?, one.labels?);
-            if labels.contains_key(LABEL_MESH) {
+            if labels.contains_key(LABEL_MESH) && has_mesh_id(&name) {
                 return None;
             }
             let number = labels.get("com.docker.compose.container-number").and_then(|number| number.parse().ok());
