@@ -50,7 +50,11 @@ impl Commands {
         Err(Setback::of(obstacle)(ApiProblem::new(Kind::Conflict, obstacle).remedy(remedy)))
     }
 
-    async fn has_unnamed_volumes<T: Sync>(&self, given: &[T], image: Option<ImageId>) -> Result<bool, ApiProblem> {
+    pub(super) async fn has_unnamed_volumes<T: Sync>(
+        &self,
+        given: &[T],
+        image: Option<ImageId>,
+    ) -> Result<bool, ApiProblem> {
         match image {
             Some(image) if given.is_empty() => self.context.runtime.image_has_volumes(image).await.map_err(engine),
             _ => Ok(!given.is_empty()),

@@ -131,10 +131,11 @@ impl OwnTurn {
     async fn starts_first(&self, member: ContainerId, new: &Deploy) -> bool {
         let context = &self.site.context;
         let is_protected = context.ledger.borrow().protected(&member).is_some();
-        let old = context.runtime.inspect(member).await.map(|spec| spec.deploy);
+        let Ok(old) = context.runtime.inspect(member).await else { return false };
         self.fleet.policy().starts_first
             && start_first_obstacle(new).is_none()
-            && old.is_ok_and(|old| old.volumes.is_empty() && old.options.named_volumes.is_empty())
+            && old.deploy.options.named_volumes.is_empty()
+            && matches!(self.site.has_unnamed_volumes(&old.deploy.volumes, Some(old.image.id)).await, Ok(false))
             && !is_protected
             && context.allows(&member, Request::AutoStart)
     }

@@ -12,7 +12,7 @@ use godwit_protocol::handoff::files::FileMove;
 use godwit_protocol::handoff::{Action, Task};
 use godwit_protocol::record::offer::OfferReason;
 use godwit_protocol::returns::Returning;
-use godwit_protocol::version::{FILE_RULES, Streams};
+use godwit_protocol::version::{FILE_RULES, Software, Streams};
 use godwit_protocol::{ContainerId, Millis, SiteId};
 
 use crate::handoff::{Arrival, Guard, Incoming, Order, Preparation, Sending, Step, image_transfer, terms};
@@ -107,7 +107,7 @@ fn changes_architecture(core: &LoopCore, task: &Task, target: &SiteId) -> bool {
         .is_some_and(|(offer, its)| offer.body.needs.architecture.as_str() != its)
 }
 
-/// The first rules under which every site knows that a stateless container moves with all its volumes.
+/// The newest rules of the first release in which a stateless container moves with all its volumes.
 const UNNAMED_VOLUME_RULES: u16 = 6;
 
 /// The plan of a move of files to this target; none for another handoff.
@@ -117,11 +117,14 @@ fn file_plan(core: &LoopCore, task: &Task, target: &SiteId) -> Option<FilePlan> 
     let drops_layer = files.may_restart && changes_architecture(core, task, target);
     let sleep =
         files.is_asleep.then_some(godwit_containers::containers::SleepPlan { keeps_memory: files.keeps_memory() });
+    let other = if *target == core.context.me { state.offer(&task.offer)?.source } else { *target };
+    let software = core.site.announced(now(), &other).and_then(|attributes| attributes.get::<Software>());
+    let others_rules = software.map_or(state.rules(), |its| its.newest_rules.max(state.rules()));
     Some(FilePlan {
         sleep,
         is_stopped: files.is_stopped,
         has_layer: is_stateful(core, task) && !drops_layer,
-        has_unnamed_volumes: state.rules() >= UNNAMED_VOLUME_RULES,
+        has_unnamed_volumes: others_rules >= UNNAMED_VOLUME_RULES,
     })
 }
 

@@ -19,6 +19,7 @@ use crate::activity::{Activity, Claim, Request};
 use crate::jobs::is_job;
 use crate::loop_core::{Completion, LoopCore};
 use crate::problem::{engine, unsaved};
+use crate::updates::attributes::SubstituteFor;
 
 impl Lifecycle {
     pub async fn start(&self, container: ContainerId) -> Result<(), ApiProblem> {
@@ -117,7 +118,9 @@ impl Lifecycle {
         let attributes = state.container_attributes(&container);
         let note = state.container(&container).map(|known| tenants::note(state, known.register.address, attributes));
         // Requests create a service's containers without bound, and each would leave a copy of its image's volumes.
-        let scope = (!attributes.has::<Instance>()).then(|| state.first_name_scope(&container));
+        // So would each substitute, beside the container that has the real ones.
+        let scope = (!attributes.has::<Instance>() && !attributes.has::<SubstituteFor>())
+            .then(|| state.first_name_scope(&container));
         let this = self.clone();
         Ok(Completion::spawn(async move {
             let directory = this.context.config.data_dir.join(ENGINE);

@@ -14,12 +14,24 @@ use godwit_protocol::container::Mode;
 use godwit_protocol::policy::reservation::Reservation;
 use godwit_protocol::protection::ChosenPreCopy;
 use godwit_protocol::version::{RECOVERY_RULES, TAGGED_RULES};
+use serde::{Deserialize, Serialize};
 
 use crate::admission::Way;
 use crate::context::SiteContext;
 use crate::lifecycle::admission;
 use crate::loop_core::LoopCore;
 use crate::{ports, spec, volume_names};
+
+/// The container in whose place this one serves during an update. An attribute of its `Register`.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct SubstituteFor(pub ContainerId);
+
+// Asserted by the site that registers the container; then its home or a commanding site of its operator, or its fleet.
+// Checked by nobody: the named container is not affected, and a site removes a substitute that it has not made itself.
+impl Tag for SubstituteFor {
+    const TAG: u16 = 95;
+    const CRITICAL: bool = false;
+}
 
 /// Checks a draft against the mesh, and returns its container's attributes after the update.
 pub(crate) fn of_draft(core: &LoopCore, draft: &RevisionDraft, way: &Way) -> Result<Attributes, ApiProblem> {

@@ -130,10 +130,15 @@ impl<E: Engine> Containers<E> {
         let mut volumes = self.carried(container, found.clone())?.volumes;
         let plan = FilePlan::read(dir)?;
         let has_unnamed = plan.is_some_and(|plan| plan.has_unnamed_volumes);
-        volumes.retain(|(at, _)| {
-            !is_stateless || kept_name(&deploy, at).is_some() || has_unnamed && is_lasting(&deploy, at)
-        });
+        let is_left =
+            |at: &str| is_stateless && kept_name(&deploy, at).is_none() && !(has_unnamed && is_lasting(&deploy, at));
+        let left = Vec::from_iter(volumes.extract_if(.., |(at, _)| is_left(at)));
         if found.state != crate::State::Prepared {
+            let has_files = |path: &Path| fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_some());
+            if let Some((at, _)) = left.iter().find(|(at, path)| is_lasting(&deploy, at) && has_files(path)) {
+                let object = format!("is stateless, and an earlier release cannot take its volume {at}");
+                return Err(Obstacle::of_container(object, "upgrade the sites, and run `godwit upgrade`").into());
+            }
             self.check_sleeps_as_offered(container, plan.and_then(|plan| plan.sleep), dir).await?;
         }
         let Some(FilePlan { is_stopped, has_layer, sleep, .. }) = plan else {

@@ -36,6 +36,17 @@ async fn without_a_plan_a_named_volume_or_a_services_prevents_the_move() {
 }
 
 #[tokio::test]
+async fn a_move_to_the_last_release_leaves_no_files_of_a_volume_behind() {
+    let root = tempfile::tempdir().unwrap();
+    let site = site(root.path(), State::Running, |_| ());
+    FilePlan { has_unnamed_volumes: false, ..STOPPED }.write(root.path()).unwrap();
+    site.adopt_plan(&site.engine.found, root.path()).await.unwrap();
+    fs::write(root.path().join("d/file"), "written").unwrap();
+    let refusal = site.adopt_plan(&site.engine.found, root.path()).await.unwrap_err().to_string();
+    assert!(refusal.contains("cannot take its volume /d"), "{refusal}");
+}
+
+#[tokio::test]
 async fn a_container_that_was_offered_as_stopped_and_runs_is_left_alone() {
     let (root, container) = (tempfile::tempdir().unwrap(), spec().deploy.container);
     let site = site(root.path(), State::Running, named);

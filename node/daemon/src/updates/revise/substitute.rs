@@ -17,11 +17,10 @@ use godwit_ledger::pending::with_suffix;
 use godwit_ledger::refusal::Refusal;
 use godwit_ledger::state::State;
 use godwit_options::build;
-use godwit_protocol::attributes::{Attributes, Tag};
+use godwit_protocol::attributes::Attributes;
 use godwit_protocol::container::Kind as ContainerKind;
 use godwit_protocol::version::FLEET_RULES;
 use godwit_protocol::{ContainerId, ImageId, Millis};
-use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 
 use super::owner::rolled_back;
@@ -30,20 +29,10 @@ use crate::activity::{Activity, Request};
 use crate::admission::Way;
 use crate::lifecycle::{Lifecycle, Origin};
 use crate::loop_core::Completion;
+use crate::updates::attributes::SubstituteFor;
 
 /// The time within which the owner must begin the signed revision: after the substitute's trial and a grace period.
 pub(super) const SIGNATURE_LIFE: Millis = Millis(2 * 3_600_000);
-
-/// The container in whose place this one serves during an update. An attribute of its `Register`.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-struct SubstituteFor(ContainerId);
-
-// Asserted by the site that registers the container; then its home or a commanding site of its operator, or its fleet.
-// Checked by nobody: the named container is not affected, and a site removes a substitute that it has not made itself.
-impl Tag for SubstituteFor {
-    const TAG: u16 = 95;
-    const CRITICAL: bool = false;
-}
 
 fn refusal(reason: &str) -> ApiProblem {
     ApiProblem::new(Kind::Conflict, format!("the container cannot be updated start-first: it {reason}"))
