@@ -108,8 +108,8 @@ fn a_member_that_fails_its_monitor_returns_to_the_old_revision_by_itself() -> Re
     is_back()?;
     says(&format!("{limit} | grep -v 67108864"), "[")?;
 
-    // By default, a new image that has run on a member's volume stays.
-    says("godwit deploy --name db --every-site -v data:/data app:1", "")?;
+    // By default, a new image that has run on a member's volume stays. This one is declared by the image.
+    says("godwit deploy --name db --every-site app:1", "")?;
     says("! godwit update db --image app:2 -e CRASH=1", "its rollout is paused")?;
     says("godwit history db-s1", "2 current app:2")?;
     says("godwit rollback db >/dev/null; echo version $(godwit exec db-s1 cat /version)", "version 1")

@@ -7,8 +7,9 @@ use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::lasting::{LastingSettings, Source};
 use godwit_api::revision::{ImageWish, RevisionDraft};
 use godwit_api::tenancy::Tenancy;
-use godwit_api::view::{ChangeFleet, ConstraintsView, Deploy, FleetChanged, FleetView, RevisionOutcome, Rollback};
+use godwit_api::view::{ChangeFleet, ConstraintsView, Deploy, FailureAction, FleetChanged, FleetView, RevisionOutcome, Rollback};
 use godwit_containers::containers::UpdateOps;
+use godwit_containers::traits::ImageOps;
 use godwit_ledger::fleet::Fleet;
 use godwit_ledger::refusal::Refusal;
 use godwit_ledger::state::State;
@@ -119,9 +120,12 @@ impl Commands {
 
 impl Drafting {
     async fn submit(self) -> Result<FleetChanged, ApiProblem> {
-        let (Self { site, old, .. }, terms) = (&self, self.terms()?);
+        let (Self { site, old, .. }, mut terms) = (&self, self.terms()?);
         let (mut notes, mut rollback) = (Vec::new(), self.request.rollback);
         let mut drafted = self.draft(&terms, &mut notes).await?;
+        if let Some(drafted) = &drafted {
+            notes.extend(self.spare_volumes(drafted, &mut terms).await);
+        }
         if let (None, Some(old), Some(Rollback { to, .. })) = (&drafted, old, rollback) {
             drafted = site.draft_rollback(&self.state, old, to, &mut notes).await?;
             rollback.take_if(|_| drafted.is_some());
@@ -173,6 +177,25 @@ impl Drafting {
         Ok(changed)
     }
 
+    /// Makes `pause` the failure action of a fleet with written volumes, unless its author has asked for `rollback`. That would start
+    /// the old image on data which the new one may have migrated. Returns a note if the fleet had `rollback` so far.
+    async fn spare_volumes(&self, Drafted { spec, image, .. }: &Drafted, terms: &mut Terms) -> Option<String> {
+        if spec.roll_back || terms.update.on_failure != OnFailure::RollBack {
+            return None;
+        }
+        let before = self.old.as_ref().map(|old| old.terms.update.on_failure);
+        // This site may lack the image that the fleet keeps.
+        let has_declared = self.site.context.runtime.image_has_volumes(*image).await;
+        let has_declared = has_declared.unwrap_or(before == Some(OnFailure::Pause));
+        if !has_declared && !spec.deploy.options.writes_volumes(spec.deploy.volumes.iter().map(Text::as_str)) {
+            return None;
+        }
+        terms.update.on_failure = OnFailure::Pause;
+        let note = "a failed trial pauses its rollouts, because it writes volumes; to roll them back, give the failure action \
+                    `rollback` together with a change";
+        (before == Some(OnFailure::RollBack)).then(|| note.to_owned())
+    }
+
     /// A note for each entry port that this site's settings refuse.
     fn closed_ports(&self, fleet: &Fleet) -> Vec<String> {
         let published: PublishedPorts = fleet.target().release.attributes.get().unwrap_or_default();
@@ -201,12 +224,7 @@ impl Drafting {
         });
         let rule = rule.ok_or_else(|| invalid("a fleet needs one of `replicas`, `every_site` and `each_client`"))?;
         let (constraints, kept) = (self.constraints()?, old.filter(|_| self.whole().is_none()).cloned());
-        let mut defaults = Terms::new(rule, Constraints::default());
-        // A rollback would start the old image on volumes that the new one may have migrated.
-        if self.whole().is_some_and(|whole| whole.options.writes_volumes(whole.volumes.iter().map(Text::as_str))) {
-            defaults.update.on_failure = OnFailure::Pause;
-        }
-        let mut terms = options.over(kept.unwrap_or(defaults));
+        let mut terms = options.over(kept.unwrap_or_else(|| Terms::new(rule, Constraints::default())));
         if !options.client_labels.is_empty() {
             terms.clients = super::clients::selection(rule, &options.client_labels)?;
         }
@@ -301,7 +319,10 @@ impl Drafting {
             check_fixed(&self.state, &self.id.port_holder(), &draft.present, &draft.deploy)?;
         }
         let changes = kept.map(|(kept, _)| Changes::between(&draft.present, &draft.deploy, kept != image));
+        // A backup lists all of a fleet's terms, also the defaults.
+        let is_asked = self.request.options.update.failure_action == Some(FailureAction::Rollback) && self.restored.is_none();
         let spec = FleetSpec {
+            roll_back: is_asked || self.whole().is_none() && present.is_some_and(|spec| spec.roll_back),
             salt: Hash(rand::random()),
             fleet: Some(self.id),
             deploy: draft.deploy,

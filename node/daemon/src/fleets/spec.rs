@@ -40,6 +40,9 @@ pub(super) struct FleetSpec {
     pub architecture: String,
     /// The time for which a member may be unhealthy in its trial.
     pub timeout_ms: Option<Millis>,
+    /// Whether its author has asked for the failure action `rollback`. The fleet's terms do not tell that from the default.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub roll_back: bool,
 }
 
 impl FleetSpec {

@@ -88,7 +88,12 @@ impl OwnTurn {
         let mut revising = Box::pin(site.revise_member(draft, self.attributes()?, (way, trial)));
         let revised = tokio::select! {
             revised = &mut revising => revised,
-            () = self.outdated() => return Ok(tokio::join!(site.lifecycle.cancel_update(member, true), revising).0?),
+            () = self.outdated() => {
+                // A stop, a removal and a newer revision do not ask for the old image.
+                let is_recalled = |fleet: Fleet| fleet.rollout.is_rollback && fleet.rollout.target != self.revision;
+                let rolls_back = site.fleet(&self.fleet.id).is_ok_and(is_recalled);
+                return Ok(tokio::join!(site.lifecycle.cancel_update(member, rolls_back), revising).0?);
+            }
         };
         let revised = match revised {
             Err(problem) if in_force() != base => {

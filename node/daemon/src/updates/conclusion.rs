@@ -131,7 +131,7 @@ impl Lifecycle {
 }
 
 /// Separates the engine's final refusal from an error after which the step must be repeated.
-fn refusal_of(result: Result<(), Error>) -> Result<Option<ApiProblem>, ApiProblem> {
+pub(super) fn refusal_of(result: Result<(), Error>) -> Result<Option<ApiProblem>, ApiProblem> {
     match result {
         Ok(()) | Err(Error { cause: ErrorKind::StillRunning, .. }) => Ok(None),
         Err(error) if error.cause.is_unclear() || matches!(error.cause, ErrorKind::NoLease) => Err(engine(error)),

@@ -6,7 +6,7 @@
 //! ```
 //!
 //! A new image may migrate the data in its volumes, which the old one then cannot read. Such a revision passes before its start, so
-//! that it outlasts a failure and a crash. Only a failed start and `godwit rollback` take that back.
+//! that it outlasts a failure and a crash. Only a refused start and `godwit rollback` take that back.
 //!
 //! The second half is in [`conclusion`]. It needs only the journal and the ledger, so it also runs after a crash.
 //!
@@ -224,9 +224,11 @@ impl Lifecycle {
             info!(%container, number, "update: the job has no trial, and waits for its next time");
         } else if restarts && (was_running || has_crashed || trial.start) {
             let stays = !trial.roll_back && !trial.job && self.pass_if_migrating(claim, image).await?;
-            if let Err(problem) = self.start_revision(claim).await {
+            // After an unclear outcome the new image may run.
+            let unclear = |problem| Failure { stays, ..Failure::of("its start is not confirmed")(problem) };
+            if let Some(refusal) = self.try_to_start(claim).await.map_err(unclear)? {
                 let stays = stays && step(claim, UpdateStep::Reopen).await.is_err();
-                return Err(Failure { stays, ..Failure::of("it did not start")(problem) });
+                return Err(Failure { stays, ..Failure::of("it did not start")(refusal) });
             }
             info!(%container, number, "update: the new revision has started");
             // A migration may outlast the retries of the health check.
@@ -359,14 +361,22 @@ impl Lifecycle {
     }
 
     async fn start_revision(&self, claim: &Claim) -> Result<(), ApiProblem> {
+        self.try_to_start(claim).await?.map_or(Ok(()), Err)
+    }
+
+    /// Starts the container, or returns the engine's final refusal.
+    async fn try_to_start(&self, claim: &Claim) -> Result<Option<ApiProblem>, ApiProblem> {
         let (this, container) = (self.clone(), claim.container);
         let start = move |core: &LoopCore, claim| {
             let starting = this.starting(core, claim);
-            async move { starting.await.map_err(engine) }
+            async move { conclusion::refusal_of(starting.await) }
         };
-        self.take_turn(claim, start).await?;
-        self.context.ended().clear(&container);
-        self.event_loop.ask(move |host, core| host.watch_anew(core, container)).await
+        let refusal = self.take_turn(claim, start).await?;
+        if refusal.is_none() {
+            self.context.ended().clear(&container);
+            self.event_loop.ask(move |host, core| host.watch_anew(core, container)).await?;
+        }
+        Ok(refusal)
     }
 
     /// Runs a step of an update in the container's queue, unless a handoff or a takeover has come between.
