@@ -273,11 +273,12 @@ impl Step<'_> {
             timeout_ms,
             ..Revise::default()
         });
+        let recreate = fleet.restart && flags.force_recreate && self.has_site_of_release_5;
         ChangeFleet {
             revise: Some(revise),
             options: self.service.fleet.clone(),
-            restart: fleet.restart && !flags.force_recreate,
-            recreate: fleet.restart && flags.force_recreate,
+            restart: fleet.restart && !recreate,
+            recreate,
             ..ChangeFleet::default()
         }
     }

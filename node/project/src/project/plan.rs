@@ -58,6 +58,8 @@ pub(super) struct Step<'a> {
     pub is_built: bool,
     /// Whether this run has built or pulled its image, which then replaces a newer one too.
     pub is_fresh: bool,
+    /// Whether the site takes `roll_back` and `recreate`. One of 0.4.0 would refuse the fields, and does both unasked.
+    pub has_site_of_release_5: bool,
     /// The image that the command's site has under the service's name for it.
     pub image: Option<ImageId>,
     /// Whether the command's site has an older image under that name, so that the container keeps its own.
@@ -224,6 +226,7 @@ impl<'a> Plan<'a> {
                 handover: super::jobs::Handover::new(flags.timeout),
                 is_built: false,
                 is_fresh: false,
+                has_site_of_release_5: defaults.is_release_5,
                 fill: Fill::default(),
                 has_stale_tag: false,
                 from_docker: Vec::new(),

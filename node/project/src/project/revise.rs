@@ -86,7 +86,7 @@ impl Step<'_> {
             start: true,
             job: self.is_job,
             start_first: self.starts_first && !self.is_job,
-            roll_back: super::fleets::rolls_back(self.service),
+            roll_back: self.has_site_of_release_5 && super::fleets::rolls_back(self.service),
             ..Revise::default()
         })
     }
