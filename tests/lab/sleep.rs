@@ -156,6 +156,9 @@ fn a_lone_site_keeps_its_containers_memory_through_a_reboot() -> Result<()> {
     let node = mesh.node(1);
     let (_, workload) = mesh.deploy(node, node, &Load::new("lone", 8))?;
     let before = workload.remember()?;
+    for name in ["one", "two"] {
+        mesh.deploy(node, node, &Load::new(name, 4).with("--group", "team"))?;
+    }
     node.stop()?;
     node.site().shell("printf '#!/bin/sh\necho stopping\n' | install /dev/stdin /usr/bin/systemctl")?;
     node.start()?;
@@ -166,7 +169,12 @@ fn a_lone_site_keeps_its_containers_memory_through_a_reboot() -> Result<()> {
     // On a poorer processor it sleeps on.
     let poorer = node.clone().with_variables(&["TEST_CPU_WITHOUT=popcnt"]);
     poorer.power_on()?;
-    mesh.until("the misfit is reported", LONG, |_| poorer.complains("`godwit migrate` it to a site that fits"))?;
+    mesh.until("the misfit is reported", LONG, |_| poorer.complains("lone does not wake"))?;
+    poorer.complains("`godwit migrate` it to a site that fits")?;
+    // A group can give up its memory without its files.
+    for command in [&["stop", "one"][..], &["start", "one", "two"], &["rm", "--force", "one", "two"]] {
+        poorer.say(command)?;
+    }
     poorer.stop()?;
     node.start()?;
     // No packet is needed.

@@ -7,7 +7,9 @@ use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::lasting::{LastingSettings, Source};
 use godwit_api::revision::{ImageWish, RevisionDraft};
 use godwit_api::tenancy::Tenancy;
-use godwit_api::view::{ChangeFleet, ConstraintsView, Deploy, FailureAction, FleetChanged, FleetView, RevisionOutcome, Rollback};
+use godwit_api::view::{
+    ChangeFleet, ConstraintsView, Deploy, FailureAction, FleetChanged, FleetView, RevisionOutcome, Rollback,
+};
 use godwit_containers::containers::UpdateOps;
 use godwit_containers::traits::ImageOps;
 use godwit_ledger::fleet::Fleet;
@@ -320,7 +322,8 @@ impl Drafting {
         }
         let changes = kept.map(|(kept, _)| Changes::between(&draft.present, &draft.deploy, kept != image));
         // A backup lists all of a fleet's terms, also the defaults.
-        let is_asked = self.request.options.update.failure_action == Some(FailureAction::Rollback) && self.restored.is_none();
+        let is_asked =
+            self.request.options.update.failure_action == Some(FailureAction::Rollback) && self.restored.is_none();
         let spec = FleetSpec {
             roll_back: is_asked || self.whole().is_none() && present.is_some_and(|spec| spec.roll_back),
             salt: Hash(rand::random()),

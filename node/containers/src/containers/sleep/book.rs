@@ -29,6 +29,8 @@ use crate::tree_move::sync_name;
 
 const SLEEP: &str = "sleep";
 
+const MISFIT: &str = "misfit";
+
 /// The time for which a loss of memory is reported.
 const REPORTED: Duration = Duration::from_secs(24 * 3600);
 
@@ -167,6 +169,16 @@ impl Sleepers {
         !self.note(sleep.leader(), "boot").exists()
     }
 
+    /// Whether a waking since the boot has found that a sleeper's checkpoint does not fit this machine.
+    pub fn is_misfit(&self, member: &ContainerId) -> bool {
+        self.of(member).is_some_and(|sleep| self.note(sleep.leader(), MISFIT).exists())
+    }
+
+    pub(super) fn note_misfit(&self, sleep: &Sleep) {
+        drop(self.make_directories());
+        drop(fs::write(self.note(sleep.leader(), MISFIT), ""));
+    }
+
     /// Checkpoints hold memory, and with it secrets.
     pub(in crate::containers) fn make_directories(&self) -> Result<(), ErrorKind> {
         let make =
@@ -202,6 +214,7 @@ impl Sleepers {
         }
         self.by_member.lock().retain(|_, its| its.leader() != sleep.leader());
         let _ = fs::remove_file(self.note(sleep.leader(), "boot"));
+        let _ = fs::remove_file(self.note(sleep.leader(), MISFIT));
         for member in &sleep.members {
             drop(remove_tree(self.checkpoint(member.container).0).await);
         }

@@ -87,7 +87,10 @@ impl<E: Engine> Containers<E> {
         for container in sleep.running() {
             let checkpoint = self.sleepers.checkpoint(container);
             let processes = on_thread(move || checkpoint.expect_processes()).await.map_err(Failure::of)?;
-            processes.admit(NeedsBook(&self.config), container, platform).await.map_err(unadmitted)?;
+            processes
+                .admit(NeedsBook(&self.config), container, platform)
+                .await
+                .map_err(|cause| self.unadmitted(sleep, cause))?;
             streams.push((container, processes.stdio));
         }
         for member in &sleep.members {
@@ -100,13 +103,14 @@ impl<E: Engine> Containers<E> {
         self.free_reserved_ports(sleep);
         Ok(all(streams.iter().map(|(container, stdio)| self.begin_start(*container, stdio))).await?)
     }
-}
 
-/// Lets a sleeper whose checkpoint does not fit this machine sleep on. It has had no stop signal, so its memory may hold the only copy
-/// of its last writes.
-fn unadmitted(cause: ErrorKind) -> Failure {
-    let ErrorKind::Unsupported(misfit) = cause else { return Failure::of(cause) };
-    let remedy = "`godwit migrate` it to a site that fits. To give up its memory and start it from its files, `godwit stop` and \
-                  `godwit start` it; in a group, `godwit rm --force` a member";
-    Failure::Passing(Obstacle::of_container(format!("sleeps on, because {misfit}"), remedy).into())
+    /// Lets a sleeper whose checkpoint does not fit this machine sleep on. It has had no stop signal, so its memory may hold the only
+    /// copy of its last writes.
+    fn unadmitted(&self, sleep: &Sleep, cause: ErrorKind) -> Failure {
+        let ErrorKind::Unsupported(misfit) = cause else { return Failure::of(cause) };
+        self.sleepers.note_misfit(sleep);
+        let remedy = "`godwit migrate` it to a site that fits. To give up its memory, and that of its group, `godwit stop` it; \
+                      `godwit start` then starts each from its files";
+        Failure::Passing(Obstacle::of_container(format!("sleeps on, because {misfit}"), remedy).into())
+    }
 }
