@@ -2,10 +2,6 @@
 
 use super::Service;
 use super::keys::Keys;
-use crate::terminal::input;
-
-/// The most bytes of a container's log that a site keeps.
-const LOG_KEPT: u64 = 16 << 20;
 
 /// These change neither the container's isolation nor its behaviour.
 const HARMLESS: &[(&str, &str)] = &[
@@ -80,26 +76,11 @@ pub(super) fn report(Service { deploy, .. }: &Service, keys: &mut Keys<'_>) {
 
 fn report_logging(mut logging: Keys<'_>) {
     match logging.text("driver").as_deref() {
-        None | Some("" | "json-file") => report_rotation(&mut logging, 1),
-        Some("local") => report_rotation(&mut logging, 5),
+        None | Some("" | "json-file" | "local") => logging.ignore("options", "the site rotates the log"),
         Some("none") => logging.loss("", "the output is kept in a log, which travels with the container"),
         Some(driver) => logging.loss("", &format!("{driver} gets no output; only `godwit logs` has it")),
     }
     logging.take("options");
-}
-
-/// Reports a log that is to be longer than a site's. `default_files` is the driver's default of `max-file`.
-fn report_rotation(logging: &mut Keys<'_>, default_files: u64) {
-    let Some(options) = logging.take("options") else { return };
-    let [size, files] = ["max-size", "max-file"].map(|key| options[key].as_str().filter(|text| !text.is_empty()));
-    // The size -1 means no limit.
-    let size = size.map_or(0, |size| input::bytes(size).map_or(u64::MAX, |size| size.0));
-    let files = files.and_then(|files| files.parse().ok()).unwrap_or(default_files);
-    if size.saturating_mul(files) > LOG_KEPT {
-        logging.loss("options.max-size", &format!("the site keeps at most {} MiB of the log", LOG_KEPT >> 20));
-    } else {
-        logging.note("options", "ignored, because the site rotates the log");
-    }
 }
 
 #[cfg(test)]
@@ -125,9 +106,6 @@ volumes:
             ("cpuset: '0'", "a.cpuset"),
             ("tty: true", "a.tty"),
             ("logging: { driver: syslog, options: { tag: a } }", "a.logging"),
-            ("logging: { options: { max-size: 1g } }", "a.logging.options.max-size"),
-            ("logging: { options: { max-size: 8m, max-file: 3 } }", "a.logging.options.max-size"),
-            ("logging: { driver: local, options: { max-size: 8m } }", "a.logging.options.max-size"),
             ("deploy: { resources: { limits: { pids: 9 } } }", "limits.pids"),
             ("mem_limit: 1g, memswap_limit: 2g", "a.memswap_limit"),
             ("stop_grace_period: 1h", "a.stop_grace_period"),
