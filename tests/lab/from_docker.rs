@@ -260,7 +260,7 @@ fn a_stale_tag_undoes_no_release(mesh: &Mesh) -> Result<()> {
     says(second, &format!("{apply} --force-recreate; {version}"), "v2")?;
     says(second, &format!("{apply} --dry-run"), "is older than the image that runs")?;
 
-    says(first, &format!("godwit deploy --name pool --replicas 1 {sleeps}"), "")?;
+    says(first, &format!("godwit deploy --name pool --replicas 2 {sleeps}"), "")?;
     mesh.until("s2 knows of the fleet", LONG, |_| says(second, "godwit fleets", "pool"))?;
     says(second, "! godwit update pool --image app", "is older than the image that runs")?;
 
@@ -280,7 +280,7 @@ fn a_change_of_depends_on_alone_is_stored(mesh: &Mesh) -> Result<()> {
     says(
         mesh.node(1),
         &format!("{}; {}", apply(""), apply("a")),
-        "order-b revised s1 Godwit's own labels (no restart)",
+        "revising order-b: Godwit's own labels (no restart)",
     )?;
     says(mesh.node(1), &apply("a"), "order-b unchanged").map(drop)
 }
