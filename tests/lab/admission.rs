@@ -219,6 +219,7 @@ fn a_site_without_commands_gets_neither_a_deployers_grants_nor_the_sites_images(
     kiosk.say(&words(&deploy("--name plain")))?;
     kiosk.say(&words(&deploy("--name strong --cap-add SYS_NICE")))?;
     mesh.moves_and_settles("plain", "s2", "s1")?;
+    workload::load_image(mesh.node(1).site())?;
     mesh.node(1).say(&words(&deploy("--name ours")))?;
     found.has(
         "unasked move",
