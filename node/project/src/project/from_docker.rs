@@ -325,7 +325,7 @@ async fn await_services(
     flags: &ApplyFlags,
     out: Out,
 ) -> Result<(), CliError> {
-    let (running, mut failure) = settle(api, &project.name).await?;
+    let (running, mut failure) = settle(api, project).await?;
     for name in running {
         if failure.is_none() {
             let reason = await_condition(api, &project.name, &name, Condition::Healthy, flags, out).await?;
@@ -340,16 +340,20 @@ async fn await_services(
 }
 
 /// Waits until no service exits any more. Returns the running containers' names, or the name of one that fails, with the reason.
-async fn settle(api: &ApiClient, project: &str) -> Result<(Vec<String>, Option<(String, String)>), CliError> {
+async fn settle(api: &ApiClient, project: &Project) -> Result<(Vec<String>, Option<(String, String)>), CliError> {
     let (mut before, mut failure) = (Vec::<ContainerView>::new(), None);
     for _ in 0..SETTLINGS_MAX {
         tokio::time::sleep(SETTLING).await;
-        let mut now = containers_of(api, project, None).await?;
+        let mut now = containers_of(api, &project.name, None).await?;
         now.retain(|one| one.schedule.is_none() && one.exit_code != Some(0));
         let earlier = |one: &ContainerView| before.iter().find(|its| its.container == one.container);
-        // A restart policy would have started it again within this time.
+        let is_restarted = |name: &str, code| {
+            let mut services = project.services.iter().filter(|service| service.container_name() == name);
+            services.any(|service| service.deploy.options.restart.applies(code, 0))
+        };
         let has_ended = |one: &&ContainerView| {
-            one.restarts == 0 && one.exit_code.is_some() && earlier(one).is_some_and(|its| its.exit_code.is_some())
+            one.exit_code.is_some_and(|code| !is_restarted(&one.name, code))
+                && earlier(one).is_some_and(|its| its.exit_code.is_some())
         };
         let is_unsettled =
             |one: &&ContainerView| one.exit_code.is_some() || one.restarts > earlier(one).map_or(0, |its| its.restarts);
