@@ -329,7 +329,7 @@ fn a_takeover_has_the_last_writes_of_a_container_that_a_full_disk_has_paused() -
     is_paused(&staff, "db")?;
     owner.interrupt()?;
     mesh.taken_over(&standby, "db")?;
-    ensure!(standby.say(&["exec", "db", "cat", "/data/table"])?.trim() == "rows");
+    ensure!(standby.show(&["exec", "db", "cat", "/data/table"])?.trim() == "rows");
     Ok(())
 }
 
