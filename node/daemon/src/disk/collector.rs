@@ -54,8 +54,8 @@ pub(super) struct Collector {
     /// Whether the host's owner has images in the same engine.
     pub shares_engine: bool,
     cache: OnceLock<Weak<dyn ImageCache>>,
-    /// Admits one collection at a time.
-    turn: tokio::sync::Mutex<()>,
+    /// Admits one collection at a time, of the site's images or of a guest's.
+    pub turn: tokio::sync::Mutex<()>,
 }
 
 impl Collector {

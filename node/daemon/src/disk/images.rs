@@ -206,6 +206,8 @@ impl DiskKeeper {
         if images.is_empty() {
             return;
         }
+        // An image that a collection is removing would count as one in use, and stay in the account.
+        let _turn = self.collector.turn.lock().await;
         let (Ok(survey), Ok(containers)) = (self.survey().await, runtime.container_files().await) else { return };
         for (image, charged) in
             images.into_iter().filter(|(image, charged)| Some(*image) != spared && charged.bytes > 0)
