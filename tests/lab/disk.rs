@@ -248,7 +248,8 @@ fn a_full_disk_loses_the_sites_caches_before_a_container_and_never_set_aside_dat
         let mb = |part: &str| -> Result<u64> {
             Ok(node.ask::<Value>(&["df"])?["parts"][part].as_u64().context("no such part")? >> 20)
         };
-        ensure!([mb("containers")?, mb("caches")?, mb("set_aside")?] == [32, 100, 50] && mb("images")? > 0);
+        let parts = [mb("containers")?, mb("caches")?, mb("set_aside")?, mb("images")?];
+        ensure!(parts[..3] == [32, 100, 50] && parts[3] > 0, "{parts:?}");
 
         // This takes the blocks that the file system keeps for root too.
         node.site().shell(&format!("fallocate -l 2G {data}/filler 2>/dev/null || true"))?;

@@ -103,6 +103,7 @@ impl DiskKeeper {
         let _turn = self.measuring.lock().await;
         let containers = self.containers().await;
         let note = containers.is_none().then(|| "the engine does not answer, so its containers are missing".to_owned());
+        self.measure_new_images().await;
         let brought: u64 = self.parts.runtime.image_book.images().values().map(|one| one.bytes).sum();
         let storage = self.parts.runtime.storage().await.unwrap_or_default();
         let copies = self.blocking(move |_| image_copy_bytes(&storage)).await;
