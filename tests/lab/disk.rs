@@ -348,9 +348,10 @@ fn uploads_and_images_that_arrive_by_handoff_count() -> Result<()> {
         user.say(&["rmi", "second"])?;
 
         // The operator's image is free at its own site only.
-        home.say(&["load", &make_image(home, tenant, 60)?])?;
-        user.deploy(tenant, tenant)?;
-        is_refused(home.say(&["rmi", tenant]), "uses the image")?;
+        let shared = format!("tools-{tenant}");
+        home.say(&["load", &make_image(home, &shared, 60)?])?;
+        user.deploy(tenant, &shared)?;
+        is_refused(home.say(&["rmi", &shared]), "uses the image")?;
         let offer = format!("{:?}", mesh.migrate(home, tenant, Some(&away.name))?);
         ensure!(offer.contains("may use") && home.container(tenant)?.owner_name == home.name, "{offer}");
     }
