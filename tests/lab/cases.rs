@@ -73,7 +73,9 @@ fn an_inotify_event_just_before_the_freeze_is_not_lost() -> Result<()> {
 /// The watcher has an unread event for half of the time, so a checkpoint that ignored it would pass one time in 32.
 #[test]
 fn a_takeover_loses_no_inotify_event() -> Result<()> {
-    let (mesh, case) = deploy_with(&cases::WATCHER, &["--on-site-loss", "resume", "--checkpoint-every", "1s"])?;
+    let mesh = Mesh::in_lab(4, &[], &Settings::usual())?;
+    let options = ["--on-site-loss", "resume", "--checkpoint-every", "1s"];
+    let case = Application::deploy_with(&mesh, mesh.node(1), mesh.node(3), &cases::WATCHER, &options)?;
     let name = &case.container.name;
     for _ in 0..5 {
         let owner = mesh.named(&mesh.node(3).container(name)?.owner_name)?;

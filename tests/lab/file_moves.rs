@@ -197,6 +197,11 @@ fn protected_containers_move_as_files_and_their_standbys_have_their_volumes() ->
         mesh.fresh_standby(mesh.node(1), name)?;
     }
     sites.shows("shown idle", "s2 stopped 3")?;
+    mesh.until("the stopped container is protected", LONG, |mesh| {
+        let protection = mesh.node(2).line("idle")?["protection"].take();
+        ensure!(protection["protected"] == true, "{protection}");
+        Ok(())
+    })?;
     mesh.node(2).power_off()?;
     mesh.until("all are taken over", LONG, |mesh| {
         for name in ["web", "db", "idle"] {
