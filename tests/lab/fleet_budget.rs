@@ -30,6 +30,8 @@ fn slots_are(mesh: &Mesh, states: [&str; 2]) -> Result<Vec<Slot>> {
 #[test]
 fn a_release_spares_the_last_healthy_replica_and_takes_sick_ones_first() -> Result<()> {
     let mesh = mesh_of(1)?;
+    // A member whose image declares a volume is never updated start-first.
+    mesh.node(1).site().shell(&IMAGES.replace(" -c 'VOLUME /cache'", ""))?;
     let says = |script: &str, expected: &str| says(&mesh, script, expected);
     says(WEB, "2 of 2 ready")?;
     says("godwit stop web-2", "")?;
