@@ -58,7 +58,7 @@ pub(super) struct Step<'a> {
     pub is_built: bool,
     /// Whether this run has built or pulled its image, which then replaces a newer one too.
     pub is_fresh: bool,
-    /// Whether the site takes `roll_back` and `recreate`. One of 0.4.0 would refuse the fields, and does both unasked.
+    /// Whether the site takes `allow_older`, `roll_back` and `recreate`. One of 0.4.0 would refuse the fields, and does each unasked.
     pub has_site_of_release_5: bool,
     /// The image that the command's site has under the service's name for it.
     pub image: Option<ImageId>,
@@ -94,8 +94,6 @@ pub(super) struct Plan<'a> {
     pub orphans_removed: usize,
     /// Why no container is revised.
     pub recreates_all: Option<&'static str>,
-    /// Whether the site takes `allow_older`. One of 0.4.0 would refuse the field.
-    pub can_allow_older: bool,
     /// The project's containers that belong to no step, and stay.
     pub spared: Vec<Deployed>,
     /// The tenant's containers outside the project.
@@ -139,7 +137,7 @@ impl<'a> Plan<'a> {
         }
         images::build_all(api, &mut plan.steps, flags, out).await?;
         for step in &mut plan.steps {
-            step.is_fresh &= plan.can_allow_older;
+            step.is_fresh &= step.has_site_of_release_5;
             step.check_fleet(api, flags, out).await?;
         }
         plan.add_deployments(api, out).await?;
@@ -184,7 +182,6 @@ impl<'a> Plan<'a> {
         let fleet_keys: Vec<_> = fleets.steps.keys().cloned().collect();
         let skipped = Skipped::find(api, project, &own, tenant.as_deref(), flags, out).await?;
         let mut plan = Self { tenant, strangers, recreates_all, skipped, fleets, composed, ..Self::default() };
-        plan.can_allow_older = defaults.is_release_5;
         for service in &project.services {
             if plan.skipped.has(&service.container_name())
                 || service.is_further_replica() && fleet_keys.contains(&service.name)
