@@ -63,10 +63,10 @@ main() {
 
 # The build root has no network and no Node.js. An unchanged result keeps its dates, or cargo would compile godwit again.
 build_dashboard() {
-  local built dist=node/dashboard/dist
+  local built dist=node/interface/dashboard/dist
   built=$(realpath "$cache")/dashboard
-  npm --prefix node/dashboard ci --silent --prefer-offline
-  npm --prefix node/dashboard run --silent build -- --logLevel warn --outDir "$built" --emptyOutDir
+  npm --prefix node/interface/dashboard ci --silent --prefer-offline
+  npm --prefix node/interface/dashboard run --silent build -- --logLevel warn --outDir "$built" --emptyOutDir
   diff -qr "$built" "$dist" &>/dev/null || { rm -rf "$dist" && mv "$built" "$dist"; }
 }
 

@@ -56,7 +56,7 @@ cd "$(dirname "$0")/.."
 [[ $lab == no ]] || tests/setup.sh
 if [[ ${1:-} == dashboard ]]; then
   [[ -x ${GODWIT_CHROMIUM:-/usr/bin/chromium} ]] || { echo "bench.sh: install chromium, or set GODWIT_CHROMIUM" >&2; exit 1; }
-  npm --prefix node/dashboard ci --silent --prefer-offline
+  npm --prefix node/interface/dashboard ci --silent --prefer-offline
 fi
 # shellcheck source=deploy/lib/cargo.sh
 . deploy/lib/cargo.sh

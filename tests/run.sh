@@ -76,10 +76,10 @@ from_conda() {
 }
 
 lint_dashboard() {
-  npm --prefix node/dashboard run --silent check
-  npm --prefix node/dashboard run --silent unit
+  npm --prefix node/interface/dashboard run --silent check
+  npm --prefix node/interface/dashboard run --silent unit
   # The check generates types that no build reads. Their new date would make cargo compile godwit again.
-  touch -c -r node/dashboard/package.json node/dashboard/src/api{,/schema.d.ts}
+  touch -c -r node/interface/dashboard/package.json node/interface/dashboard/src/api{,/schema.d.ts}
 }
 
 lint_sources() {
@@ -319,6 +319,6 @@ fi
 
 step "install what is missing"
 tests/setup.sh
-npm --prefix node/dashboard ci --silent --prefer-offline
+npm --prefix node/interface/dashboard ci --silent --prefer-offline
 for name in "${parts[@]}"; do once "$name" part "$name"; done
 step "all of it passed"

@@ -17,7 +17,7 @@ crates() {
 
 dashboard() {
   jq -r '.packages | to_entries[] | select(.key != "" and (.value.dev or .value.optional | not))
-    | "npm|\(.key | sub(".*node_modules/"; ""))|\(.value.version)|\(.value.license // "")"' node/dashboard/package-lock.json
+    | "npm|\(.key | sub(".*node_modules/"; ""))|\(.value.version)|\(.value.license // "")"' node/interface/dashboard/package-lock.json
 }
 
 components() {

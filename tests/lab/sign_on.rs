@@ -26,7 +26,7 @@ fn browse(desktop: &Site, tag: &str, url: &str) -> Result<()> {
     let mut command = at(desktop, "node_modules/.bin/playwright")?;
     command
         .args(["test", "sign-on", "--grep", &format!("@{tag}")])
-        .current_dir(artifacts::root().join("node/dashboard"));
+        .current_dir(artifacts::root().join("node/interface/dashboard"));
     command.env("GODWIT_SIGN_ON", url).env("GODWIT_RESULTS", artifacts::target()?.join(format!("e2e/sign-on-{tag}")));
     run(&mut command).map(drop)
 }

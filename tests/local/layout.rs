@@ -136,7 +136,7 @@ fn no_command_imports_another() {
 
 #[test]
 fn features_add_no_methods_to_the_event_loop() {
-    let files = product_files("node/daemon/src/");
+    let files = product_files("node/site/daemon/src/");
     for (name, directory) in [("Host", "host/"), ("LoopCore", "loop_core/")] {
         let found = files_with_impl(&files, name);
         let is_contained = found.iter().all(|path| path.starts_with(directory));

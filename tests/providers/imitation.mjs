@@ -1,6 +1,6 @@
 // Imitates those habits of Dex 2.45, Keycloak and Google on which a sign-in has failed: `node imitation.mjs KIND`, on loopback.
 // It was written from their sources and manuals, and never compared with the running programs. It checks no PKCE.
-// It prints its issuer, and then answers each line of JSON with one line, as node/dashboard/tests/provider.js does.
+// It prints its issuer, and then answers each line of JSON with one line, as node/interface/dashboard/tests/provider.js does.
 
 import { generateKeyPairSync, randomUUID, sign } from "node:crypto";
 import { once } from "node:events";

@@ -1,4 +1,4 @@
-//! Runs npm's `oidc-provider` with TLS, as `node/dashboard/tests/provider.js` sets it up, or a script of `tests/providers`.
+//! Runs npm's `oidc-provider` with TLS, as `node/interface/dashboard/tests/provider.js` sets it up, or a script of `tests/providers`.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::path::Path;
@@ -37,7 +37,7 @@ impl Provider {
     /// When it does not start.
     pub fn start(mut node: Command, host: &str, directory: &Path, redirect_uri: &str) -> Result<Self> {
         run(Command::new("sh").args(["-euc", CERTIFICATES, "sh", host]).current_dir(directory))?;
-        node.arg(artifacts::root().join("node/dashboard/tests/provider.js")).arg(host).arg(directory).arg(redirect_uri);
+        node.arg(artifacts::root().join("node/interface/dashboard/tests/provider.js")).arg(host).arg(directory).arg(redirect_uri);
         node.env("NODE_EXTRA_CA_CERTS", directory.join("ca.pem"));
         let mut this = Self::spawn(&mut node)?;
         this.authority = Some(std::fs::read(directory.join("ca.pem"))?);
@@ -61,7 +61,7 @@ impl Provider {
         let mut lines = self.answers.by_ref().lines().map_while(Result::ok);
         lines
             .find_map(|line| line.strip_prefix("= ").map(str::to_owned))
-            .context("the provider has ended; `npm ci` in node/dashboard installs `oidc-provider`")
+            .context("the provider has ended; `npm ci` in node/interface/dashboard installs `oidc-provider`")
     }
 
     /// Runs one of the script's commands.

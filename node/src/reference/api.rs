@@ -10,7 +10,7 @@ use super::{Page, link, one_line};
 
 pub fn page() -> Page {
     let document = serde_json::to_value(godwit_api::routes::document()).unwrap();
-    let mut page = Page::new("HTTP API", "node/api/src");
+    let mut page = Page::new("HTTP API", "node/interface/api/src");
     page.block(
         "A site serves its API on the UNIX socket `api_socket`, which only its owner can open. With `api_listen` in the\n\
          [settings](settings.md#api) it also listens on TCP, where a request needs a session or a bearer token: see\n\

@@ -9,7 +9,7 @@ use prometheus_client::registry::Registry;
 use super::Page;
 
 pub fn page() -> Page {
-    let mut page = Page::new("Metrics", "node/daemon/src/metrics.rs and node/net/src/metrics.rs");
+    let mut page = Page::new("Metrics", "node/site/daemon/src/metrics.rs and node/network/peers/src/metrics.rs");
     page.block(
         "A site serves its metrics at `GET /metrics` of its [API](api.md), in the OpenMetrics text format. To scrape them\n\
          over TCP, set `api_listen` and `api_token_file` in the [settings](settings.md#api). Counters start at zero when\n\

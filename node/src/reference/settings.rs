@@ -18,7 +18,7 @@ const SECTIONS: [(&str, &str); 9] = [
 ];
 
 pub fn page() -> Page {
-    let mut page = Page::new("Settings", "node/config/src/keys.rs");
+    let mut page = Page::new("Settings", "node/site/config/src/keys.rs");
     page.block("A site reads its settings at start. Each source in this table overrides the ones above it.");
     let file = format!("The TOML file `{DEFAULT_FILE}`, or the one that `--config` names");
     let sources = [

@@ -7,7 +7,7 @@ use godwit_tests::wait::LONG;
 use super::{SUPERVISOR_DIED, Sites};
 use crate::kill::Side::{self, Source, Target};
 
-/// The steps of `node/baseline/src/loan.rs`, each with the side that waits at it and the side of the victim.
+/// The steps of `node/runtime/baseline/src/loan.rs`, each with the side that waits at it and the side of the victim.
 const STEPS: [(&str, Side, Side); 7] = [
     ("paused", Source, Source),
     ("parked", Source, Source),

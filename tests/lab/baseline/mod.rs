@@ -1,4 +1,4 @@
-//! Containers with a baseline. They run `node/baseline/tests/probe.c`, so each move happens inside a signal handler.
+//! Containers with a baseline. They run `node/runtime/baseline/tests/probe.c`, so each move happens inside a signal handler.
 
 mod kills;
 mod ways;
@@ -12,7 +12,7 @@ use godwit_tests::genesis::Settings;
 use godwit_tests::{Lab, Mesh, Node};
 
 /// Builds the image's programs. The second is a 32-bit program that exits at once.
-const BUILD: &str = r#"cc -O1 -static -pthread $1 -o probe "$0/node/baseline/tests/probe.c"
+const BUILD: &str = r#"cc -O1 -static -pthread $1 -o probe "$0/node/runtime/baseline/tests/probe.c"
 echo '.globl _start; _start: mov $1, %eax; xor %ebx, %ebx; int $0x80' | cc -m32 -nostdlib -static -x assembler -o exit32 -
 tar -cf image.tar probe exit32"#;
 

@@ -59,7 +59,7 @@ enum Part {
     Idle,
 }
 
-/// One load of the first page, as `node/dashboard/bench/first-page.js` prints it.
+/// One load of the first page, as `node/interface/dashboard/bench/first-page.js` prints it.
 #[derive(Deserialize)]
 struct Visit {
     usable_ms: f64,
@@ -117,7 +117,7 @@ fn add_user(node: &Node) -> Result<String> {
 
 fn first_page(url: &str, password: &str, runs: u16) -> Result<Figures> {
     let mut browser = Command::new("node");
-    browser.current_dir(artifacts::root().join("node/dashboard")).arg("bench/first-page.js");
+    browser.current_dir(artifacts::root().join("node/interface/dashboard")).arg("bench/first-page.js");
     let visits = artifacts::run(browser.args([url, USER, &runs.to_string()]).env("GODWIT_BENCH_PASSWORD", password))?;
     let times = visits.lines().map(|line| Ok(serde_json::from_str::<Visit>(line)?.usable_ms));
     Ok(Figures::of(times.collect::<Result<_>>()?))
