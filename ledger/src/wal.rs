@@ -6,7 +6,7 @@ use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 
-use godwit_file::{PendingFile, WriteOptions};
+use godwit_os::file::{PendingFile, WriteOptions};
 
 use crate::frames::{self, Framing, HEADER, Kind, TooLong, Unreadable};
 
@@ -98,7 +98,7 @@ impl Wal {
 
     fn begin(path: &Path) -> Result<(), WalError> {
         let framing = Framing::new(KIND, rand::random());
-        godwit_file::write(path, framing.header(), WriteOptions::DURABLE).map_err(|source| WalError::Io {
+        godwit_os::file::write(path, framing.header(), WriteOptions::DURABLE).map_err(|source| WalError::Io {
             what: "make",
             path: path.to_owned(),
             source,

@@ -87,7 +87,11 @@ fn the_dashboard_works_in_a_browser() -> Result<()> {
         command.env("GODWIT_INVITATION", invitation["link"].as_str().context("no link")?);
         command.env("GODWIT_IMAGE", workload::build()?.0).env("GODWIT_RESULTS", artifacts::target()?.join(results));
         let passed = command.status().context("start Playwright")?.success();
-        ensure!(passed, "the browser tests have failed; `npm ci` in node/interface/dashboard installs them\n{}", mesh.explain());
+        ensure!(
+            passed,
+            "the browser tests have failed; `npm ci` in node/interface/dashboard installs them\n{}",
+            mesh.explain()
+        );
         Ok(())
     };
     beside(|| site.site().shell(IMAGES), || playwright("--grep", "e2e/dashboard-empty"))?;

@@ -135,7 +135,7 @@ fn a_sole_validator_with_an_empty_data_directory_abstains_until_it_recovers() ->
         mesh.agree(&mesh.nodes)
     })?;
     sole.stop()?;
-    godwit_disk::remove_tree(Path::new(&sole.data()))?;
+    godwit_os::disk::remove_tree(Path::new(&sole.data()))?;
     sole.start()?;
     mesh.until("it has fetched its ledger, and does not vote", LONG, |mesh| {
         ensure!(mesh.agree(&mesh.nodes)?.height == before.height, "it has another ledger");

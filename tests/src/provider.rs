@@ -37,7 +37,10 @@ impl Provider {
     /// When it does not start.
     pub fn start(mut node: Command, host: &str, directory: &Path, redirect_uri: &str) -> Result<Self> {
         run(Command::new("sh").args(["-euc", CERTIFICATES, "sh", host]).current_dir(directory))?;
-        node.arg(artifacts::root().join("node/interface/dashboard/tests/provider.js")).arg(host).arg(directory).arg(redirect_uri);
+        node.arg(artifacts::root().join("node/interface/dashboard/tests/provider.js"))
+            .arg(host)
+            .arg(directory)
+            .arg(redirect_uri);
         node.env("NODE_EXTRA_CA_CERTS", directory.join("ca.pem"));
         let mut this = Self::spawn(&mut node)?;
         this.authority = Some(std::fs::read(directory.join("ca.pem"))?);

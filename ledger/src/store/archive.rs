@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use godwit_file::Watermark;
+use godwit_os::file::Watermark;
 use godwit_protocol::{Event, RecordId};
 use rocksdb::{DB, DBRecoveryMode, ErrorKind, Options};
 

@@ -43,7 +43,9 @@ fn take_prebuilt(source: &Path, dist: &Path) -> io::Result<()> {
     }
     // Cargo would rerun this script at every build for a path that does not exist.
     println!("cargo::rerun-if-changed=../dashboard");
-    println!("cargo::warning=building without the dashboard: run `npm ci && npm run build` in node/interface/dashboard first");
+    println!(
+        "cargo::warning=building without the dashboard: run `npm ci && npm run build` in node/interface/dashboard first"
+    );
     Ok(())
 }
 

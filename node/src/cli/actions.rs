@@ -6,7 +6,7 @@ use std::path::Path;
 use futures::TryStreamExt;
 use godwit_api::evidence::Line;
 use godwit_api::view::ActionView;
-use godwit_file::{PendingFile, WriteOptions};
+use godwit_os::file::{PendingFile, WriteOptions};
 use godwit_project::client::ApiClient;
 use godwit_project::terminal::error::CliError;
 use godwit_project::terminal::output::table::{moment, or_dash, short};

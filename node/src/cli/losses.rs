@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use godwit_api::view::{ContainerState, ContainerView, EndCause, OfferView};
-use godwit_deadline::scaled;
+use godwit_os::deadline::scaled;
 use godwit_project::client::ApiClient;
 use godwit_project::terminal::error::{ApiError, CliError};
 use godwit_protocol::{OfferId, SiteId};

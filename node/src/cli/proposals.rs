@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::Args;
 use godwit_api::view::{ProposalState, ProposalView, Propose, ProposedChange, StatusView};
-use godwit_deadline::scaled;
+use godwit_os::deadline::scaled;
 use godwit_project::client::ApiClient;
 use godwit_project::terminal::error::CliError;
 use godwit_project::terminal::input;

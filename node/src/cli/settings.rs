@@ -75,6 +75,6 @@ impl SettingArgs {
 /// Reads the configuration, and applies its `deadline_scale` to this process.
 pub fn load(config: Option<&Path>, settings: &SettingArgs) -> Result<Config, CliError> {
     let config = Config::load(config, std::env::vars(), &settings.settings())?;
-    godwit_deadline::set_scale(config.deadline_scale);
+    godwit_os::deadline::set_scale(config.deadline_scale);
     Ok(config)
 }

@@ -10,7 +10,7 @@ const MANY: u32 = 300;
 
 /// Settings under which no timeout frees a connection during a test.
 fn patient() -> Settings {
-    Settings::usual().with("deadline_scale", godwit_deadline::SCALE_MAX)
+    Settings::usual().with("deadline_scale", godwit_os::deadline::SCALE_MAX)
 }
 
 #[test]

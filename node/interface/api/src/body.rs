@@ -6,7 +6,7 @@ use axum::extract::rejection::{JsonRejection, PathRejection, QueryRejection};
 use axum::extract::{FromRequest, FromRequestParts, Json, Path, Query, Request};
 use axum::http::StatusCode;
 use axum::http::request::Parts;
-use godwit_deadline::scaled;
+use godwit_os::deadline::scaled;
 use serde::de::DeserializeOwned;
 
 use super::error::{ApiProblem, Kind};

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use axum::body::Body;
 use futures::StreamExt;
-use godwit_deadline::scaled;
+use godwit_os::deadline::scaled;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::io::ReaderStream;

@@ -279,7 +279,7 @@ impl Admitted {
                     () = ended => {}
                     () = unconfirmed => {}
                 }
-                tokio::time::sleep(godwit_deadline::scaled(LAST_RESPONSE)).await;
+                tokio::time::sleep(godwit_os::deadline::scaled(LAST_RESPONSE)).await;
                 closing.cancel();
             }))
         });

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use godwit_deadline::scaled;
+use godwit_os::deadline::scaled;
 use tokio::sync::oneshot;
 
 use super::acting;

@@ -9,7 +9,7 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
-use godwit_file::WriteOptions;
+use godwit_os::file::WriteOptions;
 use godwit_protocol::{ContainerId, Hash};
 use serde::{Deserialize, Serialize};
 
@@ -119,7 +119,7 @@ impl ProjectSlot {
                 return Ok(());
             }
             DirBuilder::new().recursive(true).mode(0o700).create(&self.directory)?;
-            godwit_file::write(&self.path(), serde_json::to_vec(&kept)?, WriteOptions::DURABLE.mode(0o600))
+            godwit_os::file::write(&self.path(), serde_json::to_vec(&kept)?, WriteOptions::DURABLE.mode(0o600))
         };
         let written = tokio::task::spawn_blocking(write).await.map_err(|error| ApiProblem::failed(&error))?;
         written.map_err(|error| ApiProblem::failed(&error))

@@ -20,8 +20,8 @@ use std::time::Duration;
 
 use axum::{Extension, Router};
 use futures::future::{OptionFuture, ready};
-use godwit_deadline::scaled;
 use godwit_options::clock::now;
+use godwit_os::deadline::scaled;
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -238,7 +238,9 @@ impl Worker {
         let mut command = Command::new("/proc/self/exe");
         command.arg(SUBCOMMAND).current_dir(&root).kill_on_drop(true).env_clear();
         command.envs(std::env::var_os("LD_LIBRARY_PATH").map(|paths| ("LD_LIBRARY_PATH", paths)));
-        command.env(godwit_deadline::VARIABLE, godwit_deadline::scale().to_string()).env("TOKIO_WORKER_THREADS", "1");
+        command
+            .env(godwit_os::deadline::VARIABLE, godwit_os::deadline::scale().to_string())
+            .env("TOKIO_WORKER_THREADS", "1");
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
         let answers = BufReader::new(child.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?).lines();
         Ok((Self { child, answers, _directory: directory }, listener))

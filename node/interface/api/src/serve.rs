@@ -10,7 +10,7 @@ use std::time::Duration;
 use axum::serve::Listener;
 use axum::{Extension, Router};
 use futures::future::{OptionFuture, ready};
-use godwit_deadline::scaled;
+use godwit_os::deadline::scaled;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::graceful::GracefulShutdown;
 use hyper_util::service::TowerToHyperService;

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use godwit_file::WriteOptions;
+use godwit_os::file::WriteOptions;
 use parking_lot::Mutex;
 use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject;
@@ -120,7 +120,7 @@ impl Identity {
         if !file.exists() {
             let made = rcgen::generate_simple_self_signed(names).map_err(bad(file))?;
             let pem = made.cert.pem() + &made.key_pair.serialize_pem();
-            godwit_file::write(file, pem, WriteOptions::DURABLE.mode(0o600)).map_err(bad(file))?;
+            godwit_os::file::write(file, pem, WriteOptions::DURABLE.mode(0o600)).map_err(bad(file))?;
         }
         Self::read(file, file)
     }

@@ -12,7 +12,7 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::Duration;
 
-use godwit_deadline::scaled;
+use godwit_os::deadline::scaled;
 use procfs::process::Process;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};

@@ -13,8 +13,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::{StreamExt, stream};
-use godwit_deadline::scaled;
 use godwit_net::{Endpoint, Refusal};
+use godwit_os::deadline::scaled;
 use godwit_protocol::bounded::List;
 use godwit_protocol::handoff::manifest::Manifest;
 use godwit_protocol::{Hash, LayerId, SiteId, decode};

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{SinkExt, StreamExt};
-use godwit_deadline::scaled;
 use godwit_net::metrics::Channel;
 use godwit_net::{OnCut, Protocol, Refusal, framing};
+use godwit_os::deadline::scaled;
 use godwit_protocol::{SiteId, encode};
 use libp2p::bytes::Bytes;
 use tokio::io::{ReadHalf, WriteHalf};

@@ -85,7 +85,7 @@ impl Stage {
         if into.exists() {
             // A completed directory may have changed since, so stage it again and verify it like a partial one.
             if path.exists() {
-                godwit_disk::remove_tree(&path).map_err(failed("remove", &path))?;
+                godwit_os::disk::remove_tree(&path).map_err(failed("remove", &path))?;
             }
             std::fs::rename(into, &path).map_err(failed("rename", into))?;
         }
@@ -105,7 +105,7 @@ impl Stage {
     /// If the directory cannot be removed.
     pub fn abandon(into: &Path) -> Result<(), StageError> {
         let path = stage_of(into);
-        match godwit_disk::remove_tree(&path) {
+        match godwit_os::disk::remove_tree(&path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(failed("remove", &path)(error)),
             _ => Ok(()),
         }
@@ -257,7 +257,7 @@ fn remove_unknown(dir: &Path, prefix: &str, known: &HashSet<&str>) -> Result<(),
         if kind.is_dir() && leads_to_known() {
             remove_unknown(&path, &name, known)?;
         } else if kind.is_dir() {
-            godwit_disk::remove_tree(&path).map_err(failed("remove", &path))?;
+            godwit_os::disk::remove_tree(&path).map_err(failed("remove", &path))?;
         } else if !kind.is_file() || !known.contains(name.as_str()) {
             std::fs::remove_file(&path).map_err(failed("remove", &path))?;
         }

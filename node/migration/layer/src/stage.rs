@@ -559,7 +559,7 @@ fn open_root(path: &Path) -> Result<OwnedFd, LayerError> {
 /// Follows no link.
 fn remove_all(dir: &OwnedFd, name: &OsStr) -> io::Result<()> {
     match rustix::fs::unlinkat(dir, name, AtFlags::empty()) {
-        Err(Errno::ISDIR) => godwit_disk::remove_tree(files::by_proc(dir, name)),
+        Err(Errno::ISDIR) => godwit_os::disk::remove_tree(files::by_proc(dir, name)),
         other => Ok(other?),
     }
 }

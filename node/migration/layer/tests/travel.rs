@@ -179,7 +179,7 @@ fn act(root: &Path, op: &Op, form: Form) {
             rustix::fs::fallocate(open(at).unwrap(), mode, 4096 * 3, 4096 * 70).unwrap();
         }
         Op::Directory { at } => drop(fs::create_dir(path(at))),
-        Op::Remove { at } => drop(fs::remove_file(path(at)).or_else(|_| godwit_disk::remove_tree(path(at)))),
+        Op::Remove { at } => drop(fs::remove_file(path(at)).or_else(|_| godwit_os::disk::remove_tree(path(at)))),
         Op::Rename { at, to } => drop(fs::rename(path(at), path(to))),
         Op::Link { at, to } => drop(fs::hard_link(path(at), path(to))),
         Op::Copy { at, to } if is_plain(at) && !path(to).exists() && !is_link(to) => drop(fs::copy(path(at), path(to))),
@@ -587,7 +587,7 @@ fn a_link_in_the_place_of_a_directory_does_not_lead_the_source_astray() {
     fs::write(outside.path().join("f"), "not").unwrap();
     let (mut receiver, mut scanner) = (sites.receiver(Form::Plain), sites.scanner(Form::Plain));
     let tree = scanner.scan(Moment::Running).unwrap().tree;
-    godwit_disk::remove_tree(sites.root().join("d")).unwrap();
+    godwit_os::disk::remove_tree(sites.root().join("d")).unwrap();
     symlink(outside.path(), sites.root().join("d")).unwrap();
     let (sent, ..) = session(&mut receiver, &[], |sender| sender.round(&scanner, &tree).unwrap());
     assert_eq!((sent.lacking, sent.bytes), (1, 0));
@@ -666,7 +666,7 @@ fn check_mounted(rounds: &[Vec<Op>], raw: usize) {
     for (seed, path) in ["f0", "f1", "d0/f", "d0/g", "d0/d/f", "d1/f", "d1/d"].into_iter().enumerate() {
         fs::write(image.path().join(path), bytes(400_000, u8::try_from(seed).unwrap())).unwrap();
     }
-    godwit_disk::remove_tree(sites.destination()).unwrap();
+    godwit_os::disk::remove_tree(sites.destination()).unwrap();
     fs::create_dir(sites.destination()).unwrap();
     let (here, there) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let work = |name: &str| sites.target.path().join(name);

@@ -19,7 +19,7 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use godwit_file::WriteOptions;
+use godwit_os::file::WriteOptions;
 
 use crate::format::{self, BODY_MAX, COMMIT, GREETING, Id, array, corrupt};
 
@@ -95,7 +95,7 @@ impl Head {
     pub(crate) fn write_released(&self, directory: &Path, generation: u64) -> io::Result<()> {
         let numbers = [generation, self.place.end].map(u64::to_le_bytes);
         let bytes = [&GREETING, numbers.as_flattened(), &self.root, &self.statement].concat();
-        godwit_file::write(&directory.join(RELEASED_HEAD), bytes, WriteOptions::DURABLE)
+        godwit_os::file::write(&directory.join(RELEASED_HEAD), bytes, WriteOptions::DURABLE)
     }
 }
 

@@ -9,7 +9,7 @@ use std::io::{self, BufReader, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::{DirBuilderExt, FileExt};
 use std::path::{Path, PathBuf};
 
-use godwit_file::{PendingFile, WriteOptions};
+use godwit_os::file::{PendingFile, WriteOptions};
 use parking_lot::Mutex;
 use zstd::bulk::Compressor;
 

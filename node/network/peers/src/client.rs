@@ -5,7 +5,7 @@ use std::time::Duration;
 use ed25519_dalek::SigningKey;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use godwit_deadline::scaled;
+use godwit_os::deadline::scaled;
 use godwit_protocol::report::Report;
 use godwit_protocol::{MeshId, Signed, SiteId};
 use libp2p::swarm::dial_opts::DialOpts;

@@ -11,7 +11,7 @@
 use std::io;
 use std::time::{Duration, Instant};
 
-use godwit_deadline::scaled;
+use godwit_os::deadline::scaled;
 use godwit_protocol::{SiteId, Time};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;

@@ -12,7 +12,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures::{FutureExt, SinkExt};
-use godwit_deadline::scaled;
+use godwit_os::deadline::scaled;
 use godwit_protocol::handoff::direct::DirectMessage;
 use godwit_protocol::{Malformed, MeshId, SiteId, codec, decode, encode};
 use libp2p::bytes::Bytes;

@@ -8,7 +8,7 @@
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
-use godwit_deadline::scaled;
+use godwit_os::deadline::scaled;
 
 /// The incarnations that are remembered of one member.
 const SEEN_MAX: usize = 4;

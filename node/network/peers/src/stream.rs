@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
-use godwit_deadline::scaled;
+use godwit_os::deadline::scaled;
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::version::{StreamVersions, Streams};
 use godwit_protocol::{MeshId, SiteId};

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{SinkExt, StreamExt};
-use godwit_deadline::scaled;
+use godwit_os::deadline::scaled;
 use godwit_protocol::bounded::List;
 use godwit_protocol::neighbourhood::Summary;
 use godwit_protocol::version::Announcement;

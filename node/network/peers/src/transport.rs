@@ -3,7 +3,7 @@
 use std::sync::Once;
 use std::time::Duration;
 
-use godwit_deadline::scaled;
+use godwit_os::deadline::scaled;
 use libp2p::core::muxing::StreamMuxerBox;
 use libp2p::core::transport::timeout::TransportTimeout;
 use libp2p::core::transport::{Boxed, Transport};

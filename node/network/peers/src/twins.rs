@@ -22,7 +22,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use ed25519_dalek::SigningKey;
 use futures::{SinkExt, StreamExt};
-use godwit_deadline::scaled;
+use godwit_os::deadline::scaled;
 use godwit_protocol::bounded::Text;
 use godwit_protocol::{MeshId, Signable, Signed, SiteId, Verified, decode, encode};
 use libp2p::PeerId;

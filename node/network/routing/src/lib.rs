@@ -30,7 +30,7 @@ use godwit_api::view::RouteView;
 use godwit_containers::NextHop;
 use godwit_containers::network::LocalNetworks;
 use godwit_containers::traits::NetworkOps;
-use godwit_file::WriteOptions;
+use godwit_os::file::WriteOptions;
 use godwit_protocol::{Address, ClientId, ContainerId, OfferId, SiteId};
 use overlay::Packets;
 use queue::RouteChange::{self, Refresh, Set, Withdraw};
@@ -252,7 +252,7 @@ impl Routes {
     fn keep_origins(&mut self) {
         self.origins.retain(|container, _| self.containers.contains_key(container));
         let lines: String = self.origins.iter().map(|(container, site)| format!("{container} {site}\n")).collect();
-        if let Err(error) = godwit_file::write(&self.kept, lines, WriteOptions::ATOMIC) {
+        if let Err(error) = godwit_os::file::write(&self.kept, lines, WriteOptions::ATOMIC) {
             warn!(%error, "cannot save the containers' origins: their migrated connections may be lost if this site restarts");
         }
     }

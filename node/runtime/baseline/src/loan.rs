@@ -13,8 +13,8 @@ use std::time::{Duration, Instant};
 use std::{fs, io};
 
 use godwit_checkpoint::supervisor::LENT;
-use godwit_deadline::scaled;
-use godwit_file::WriteOptions;
+use godwit_os::deadline::scaled;
+use godwit_os::file::WriteOptions;
 use godwit_protocol::machine::Baseline;
 use nix::errno::Errno;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -215,7 +215,7 @@ fn await_hold(tracer: &mut Tracer) -> Result<(), Error> {
 /// Tells the site which processes to end if the supervisor dies during the loan.
 fn note_root(root: Tracee) -> Result<(), Error> {
     let stat = procfs::process::Process::new(root.0).and_then(|process| process.stat()).map_err(|_| Errno::ESRCH)?;
-    Ok(godwit_file::write(Path::new(LENT), serde_json::to_vec(&(root.0, stat.starttime))?, WriteOptions::ATOMIC)?)
+    Ok(godwit_os::file::write(Path::new(LENT), serde_json::to_vec(&(root.0, stat.starttime))?, WriteOptions::ATOMIC)?)
 }
 
 /// In a debug build, waits at a step that a test has named by the file `wait-at-STEP`, until the test removes the file `waiting`.

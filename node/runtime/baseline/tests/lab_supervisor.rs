@@ -128,7 +128,7 @@ impl Probe {
 
     fn dump(&self) -> Held {
         let (images, work, (external, skipped)) = (self.path("images"), self.path(""), Default::default());
-        drop(godwit_disk::remove_tree(&images));
+        drop(godwit_os::disk::remove_tree(&images));
         fs::create_dir(&images).unwrap();
         let mut dump = Dump { pid: self.pid, images, work, lazy: false, external, skipped, ghost_limit: 0 };
         dump.borrow_from(&self.supervisor);

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, OptionFuture};
-use godwit_deadline::scaled;
+use godwit_os::deadline::scaled;
 use godwit_protocol::ContainerId;
 use nix::sched::{CloneFlags, setns, unshare};
 use parking_lot::Mutex;
@@ -194,7 +194,7 @@ impl Socket {
         let directory = File::open(state.join(DIRECTORY))?;
         let file = Self::file(&directory, container);
         let spare = file.with_extension(SPARE);
-        drop(godwit_disk::remove_tree(&spare).or_else(|_| fs::remove_file(&spare)));
+        drop(godwit_os::disk::remove_tree(&spare).or_else(|_| fs::remove_file(&spare)));
         let listener = UnixListener::bind(&spare)?;
         // The container may run as any user, and only root can enter the directory.
         fs::set_permissions(&spare, Permissions::from_mode(0o666))?;

@@ -5,7 +5,7 @@ use std::future::Future;
 use std::time::Duration;
 use std::{io, thread};
 
-use godwit_deadline::scaled;
+use godwit_os::deadline::scaled;
 use godwit_protocol::ContainerId;
 use nix::sched::{CloneFlags, setns};
 

@@ -6,7 +6,7 @@ use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use godwit_file::WriteOptions;
+use godwit_os::file::WriteOptions;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -36,7 +36,7 @@ pub(super) fn write_json_synced(path: &Path, value: &impl Serialize) -> Result<(
 
 fn write_json_with(path: &Path, value: &impl Serialize, options: WriteOptions) -> Result<(), ErrorKind> {
     let json = serde_json::to_vec(value).map_err(io::Error::from);
-    json.and_then(|json| godwit_file::write(path, json, options)).map_err(ErrorKind::io("write", path))
+    json.and_then(|json| godwit_os::file::write(path, json, options)).map_err(ErrorKind::io("write", path))
 }
 
 /// Reads a JSON file; none if it does not exist.
@@ -66,13 +66,13 @@ pub(super) fn list_dir(dir: &Path) -> Result<Vec<PathBuf>, ErrorKind> {
 
 /// Estimates the disk usage of a tree that is in use. Unreadable entries count as zero.
 pub(super) fn tree_size(root: &Path) -> u64 {
-    godwit_disk::measure_tree(root).bytes
+    godwit_os::disk::measure_tree(root).bytes
 }
 
 /// Removes a tree of any depth, on the blocking pool.
 pub async fn remove_tree(root: impl Into<PathBuf>) -> io::Result<()> {
     let root = root.into();
-    tokio::task::spawn_blocking(move || godwit_disk::remove_tree(root)).await?
+    tokio::task::spawn_blocking(move || godwit_os::disk::remove_tree(root)).await?
 }
 
 /// Syncs the file systems of these directories.

@@ -6,8 +6,8 @@ use std::path::Path;
 use std::time::Duration;
 use std::{fs, io};
 
-use godwit_deadline::program::within;
-use godwit_deadline::scaled;
+use godwit_os::deadline::program::within;
+use godwit_os::deadline::scaled;
 use tokio::process::Command;
 
 use super::ErrorKind;

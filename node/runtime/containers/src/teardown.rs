@@ -29,7 +29,7 @@ pub fn clear_namespaces(run: &std::path::Path) {
     super::network::shared_namespace::SharedNamespace::all(run).for_each(|namespace| namespace.remove());
     super::containers::group::SharedIpc::all(run).for_each(|ipc| ipc.remove());
     super::engine::kubernetes::clear_mounts(run);
-    drop(godwit_disk::remove_tree(run.join(godwit_oci::lan::MARKERS)));
+    drop(godwit_os::disk::remove_tree(run.join(godwit_oci::lan::MARKERS)));
 }
 
 /// Removes the site's firewall rules, routes and policy rules; without Docker its bridge, cgroups and AppArmor profile too.

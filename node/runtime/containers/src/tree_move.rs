@@ -32,7 +32,7 @@ pub(super) fn move_blocking(from: &Path, to: &Path) -> Result<(), ErrorKind> {
         Err(error) if error.kind() == io::ErrorKind::CrossesDevices => {
             to.parent().into_iter().for_each(scratch::sweep);
             // The partial copy of an earlier release.
-            drop(godwit_disk::remove_tree(format!("{}~", to.display())));
+            drop(godwit_os::disk::remove_tree(format!("{}~", to.display())));
             copy_whole(from, to)?;
             delete_blocking(from)
         }
@@ -46,7 +46,7 @@ pub fn copy_whole(from: &Path, to: &Path) -> Result<(), ErrorKind> {
     copy(from, &partial)
         .and_then(|()| sync(std::slice::from_ref(&partial)))
         .and_then(|()| rename_synced(&partial, to).map_err(ErrorKind::io("move", &partial)))
-        .inspect_err(|_| drop(godwit_disk::remove_tree(&partial)))
+        .inspect_err(|_| drop(godwit_os::disk::remove_tree(&partial)))
 }
 
 /// Replaces the tree at `place` with `new` in one step, and leaves the old tree at the free path `aside`. Blocks.
@@ -63,7 +63,7 @@ pub(super) fn exchange(new: &Path, place: &Path, aside: &Path) -> Result<(), Err
                 .inspect_err(|_| drop(delete_blocking(aside)))
                 .and_then(|()| copy_whole(place, aside))
                 .and_then(|()| swap(&staged).map_err(ErrorKind::io("replace", place)));
-            drop(godwit_disk::remove_tree(&staged));
+            drop(godwit_os::disk::remove_tree(&staged));
             swapped
         }
         swapped => swapped.map_err(ErrorKind::io("replace", place)),
@@ -74,7 +74,9 @@ pub(super) fn delete_blocking(path: &Path) -> Result<(), ErrorKind> {
     let nameless = scratch::beside(path);
     match rename_synced(path, &nameless) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        renamed => renamed.and_then(|()| godwit_disk::remove_tree(&nameless)).map_err(ErrorKind::io("remove", path)),
+        renamed => {
+            renamed.and_then(|()| godwit_os::disk::remove_tree(&nameless)).map_err(ErrorKind::io("remove", path))
+        }
     }
 }
 

@@ -13,10 +13,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use godwit_checkpoint::criu::{Criu, Dump};
-use godwit_file::WriteOptions;
 use godwit_oci::external::left_out;
 use godwit_oci::link::{Link, RuntimeStatus, SiteCommand};
 use godwit_oci::{NAMESPACES, SOCKET};
+use godwit_os::file::WriteOptions;
 use oci_spec::runtime::Spec;
 
 fn main() -> Result<()> {
@@ -77,7 +77,11 @@ fn source(pid: u32, bundle: &Path, handoff: &Path) -> Result<()> {
     let (images, work) = dirs(handoff)?;
     let spec = Spec::load(bundle.join("config.json"))?;
     let fd = |n: u32| fs::read_link(format!("/proc/{pid}/fd/{n}")).map(|path| path.display().to_string());
-    godwit_file::write(&handoff.join("stdio"), serde_json::to_vec(&[fd(0)?, fd(1)?, fd(2)?])?, WriteOptions::ATOMIC)?;
+    godwit_os::file::write(
+        &handoff.join("stdio"),
+        serde_json::to_vec(&[fd(0)?, fd(1)?, fd(2)?])?,
+        WriteOptions::ATOMIC,
+    )?;
     while !handoff.join("ready").exists() {
         std::thread::sleep(Duration::from_millis(1));
     }

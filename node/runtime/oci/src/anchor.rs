@@ -21,7 +21,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use godwit_checkpoint::criu::Tree;
-use godwit_deadline::scaled;
+use godwit_os::deadline::scaled;
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sched::{CloneFlags, setns};
@@ -164,7 +164,7 @@ pub fn start(args: &StartArgs) -> Option<Result<(), Error>> {
     if handoff.join(DETACHED).exists() {
         return Some(wake(args));
     }
-    godwit_deadline::set_scale(Settings::read(&handoff).deadline_scale);
+    godwit_os::deadline::set_scale(Settings::read(&handoff).deadline_scale);
     let started = Link::call(&handoff.join(SOCKET), Some(scaled(CALLING)))
         .and_then(|mut anchor| anchor.hear::<RuntimeStatus>(None));
     Some(match started {
@@ -178,7 +178,7 @@ pub fn start(args: &StartArgs) -> Option<Result<(), Error>> {
 /// Wakes a container's anchor like [`start`], without waiting for the restore. Does nothing if there is no anchor.
 pub(crate) fn wake(args: &StartArgs) -> Result<(), Error> {
     let Ok(handoff) = fs::read_link(args.root.join(&args.id).join(LINK)) else { return Ok(()) };
-    godwit_deadline::set_scale(Settings::read(&handoff).deadline_scale);
+    godwit_os::deadline::set_scale(Settings::read(&handoff).deadline_scale);
     Ok(Link::call(&handoff.join(SOCKET), Some(scaled(CALLING))).map(drop)?)
 }
 

@@ -39,7 +39,7 @@ pub(crate) fn apply(bundle: &Path, handoff: &Path) -> io::Result<()> {
     let Some((all, id)) = handoff.parent().zip(handoff.file_name()) else { return Ok(()) };
     let directory = all.with_file_name(SUPERVISORS).join(id);
     if directory.exists() {
-        godwit_disk::remove_tree(&directory)?;
+        godwit_os::disk::remove_tree(&directory)?;
     }
     let plan = match fs::read(directory.with_extension(PLANNED)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -67,7 +67,7 @@ pub fn start(directory: &Path) -> io::Result<Supervisor> {
     Command::new("/proc/self/exe")
         .arg0(NAME)
         .arg(directory)
-        .env(godwit_deadline::VARIABLE, godwit_deadline::scale().to_string())
+        .env(godwit_os::deadline::VARIABLE, godwit_os::deadline::scale().to_string())
         .stdin(OwnedFd::from(listener))
         .stdout(Stdio::null())
         .stderr(File::create(&log)?)

@@ -7,7 +7,7 @@
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
-use godwit_file::WriteOptions;
+use godwit_os::file::WriteOptions;
 use nix::sched::{CloneFlags, setns};
 use procfs::process::Process;
 use serde_json::Value;
@@ -30,7 +30,7 @@ pub(crate) fn enter(root: &Path, id: &Path, mut state: Value) -> Option<PathBuf>
         state[START] = init.stat().ok()?.starttime.into();
         let directory = inside.join(id);
         fs::create_dir_all(&directory).ok()?;
-        godwit_file::write(&directory.join(STATE), state.to_string(), WriteOptions::ATOMIC.concurrent()).ok()
+        godwit_os::file::write(&directory.join(STATE), state.to_string(), WriteOptions::ATOMIC.concurrent()).ok()
     };
     if copy().is_none() {
         // Run the command with the host's clocks rather than fail it.

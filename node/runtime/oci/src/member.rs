@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use godwit_file::WriteOptions;
+use godwit_os::file::WriteOptions;
 use procfs::process::Process;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -43,7 +43,7 @@ pub(crate) fn apply(bundle: &Path, handoff: &Path) -> io::Result<()> {
     if let Some(note) = start.layer_note.filter(|note| !note.exists())
         && let Some(upper) = config["root"]["path"].as_str().and_then(|root| upper_of(&bundle.join(root)))
     {
-        godwit_file::write(&note, upper, WriteOptions::DURABLE)?;
+        godwit_os::file::write(&note, upper, WriteOptions::DURABLE)?;
     }
     if let Some(network) = start.network {
         replace(&mut config["linux"]["namespaces"], "type", json!({ "type": "network", "path": network }));

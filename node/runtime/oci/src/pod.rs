@@ -18,7 +18,7 @@ use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use godwit_file::WriteOptions;
+use godwit_os::file::WriteOptions;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -122,12 +122,12 @@ impl Ticket {
     pub fn issue_with(&self, options: TicketOptions, tickets: &Path, uid: &str) -> io::Result<()> {
         let (directory, issued) = (directory(tickets, uid)?, Issued { ticket: self.clone(), options });
         std::os::unix::fs::DirBuilderExt::mode(fs::DirBuilder::new().recursive(true), 0o700).create(&directory)?;
-        godwit_file::write(&directory.join(TICKET), serde_json::to_vec(&issued)?, WriteOptions::ATOMIC)
+        godwit_os::file::write(&directory.join(TICKET), serde_json::to_vec(&issued)?, WriteOptions::ATOMIC)
     }
 
     /// Withdraws a Pod's ticket, if it has one.
     pub fn withdraw(tickets: &Path, uid: &str) {
-        drop(directory(tickets, uid).and_then(godwit_disk::remove_tree));
+        drop(directory(tickets, uid).and_then(godwit_os::disk::remove_tree));
     }
 }
 

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use godwit_checkpoint::criu::{Awaiting, Criu, HeldRestore, Inherit, Restore, Tree, Worker};
 use godwit_checkpoint::supervisor::Supervisor;
-use godwit_deadline::scaled;
+use godwit_os::deadline::scaled;
 use oci_spec::runtime::Spec;
 
 use crate::arguments::CreateArgs;
@@ -119,7 +119,7 @@ pub(crate) enum Engine<'a> {
 
 /// Runs `does` under the lock file by which the site sees that the runtime is alive, and reports a failure to the site.
 pub(crate) fn watched<T>(handoff: &Path, does: impl FnOnce(&mut Site) -> Result<T, Error>) -> Result<T, Error> {
-    godwit_deadline::set_scale(Settings::read(handoff).deadline_scale);
+    godwit_os::deadline::set_scale(Settings::read(handoff).deadline_scale);
     let lock = File::create(handoff.join(LOCK)).and_then(|file| file.lock().map(|()| file));
     let _lives = lock.map_err(|error| Error::Io("take the runtime's lock file", error))?;
     let mut site = Site { path: handoff.join(SOCKET), link: None };
@@ -299,7 +299,7 @@ fn beside(criu: Criu, holder: i32) -> Criu {
 
 /// Removes stale images, and runs CRIU's restore up to the point where it needs the new ones.
 fn begin(worker: Worker, restore: Restore) -> Result<Awaiting, Error> {
-    match godwit_disk::remove_tree(&restore.images) {
+    match godwit_os::disk::remove_tree(&restore.images) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
             Err(Error::Io("remove the images of an earlier restore", error))
         }

@@ -10,7 +10,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::thread;
 
-use godwit_file::WriteOptions;
+use godwit_os::file::WriteOptions;
 use nix::sched::{CloneFlags, setns, unshare};
 use oci_spec::runtime::Spec;
 use rustix::fs::{CWD, fstat, major, minor, statvfs};
@@ -109,7 +109,7 @@ impl PreparedTmpfs {
             let _ = prepared.resize(2);
             all.push(prepared);
         }
-        godwit_file::write(&handoff.join(PREPARED), serde_json::to_vec(&all)?, WriteOptions::ATOMIC)?;
+        godwit_os::file::write(&handoff.join(PREPARED), serde_json::to_vec(&all)?, WriteOptions::ATOMIC)?;
         Ok(all)
     }
 

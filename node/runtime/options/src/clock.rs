@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
 use std::{fs, io};
 
-use godwit_file::WriteOptions;
+use godwit_os::file::WriteOptions;
 use godwit_protocol::{MeshId, Time};
 
 /// The mesh's time at the machine's boot in ms since 1970, or [`NO_BASE`] while the system clock is used.
@@ -75,7 +75,7 @@ impl BaseFile {
 
     fn write(&self, boot: &str, base: Option<i64>) -> io::Result<()> {
         match base {
-            Some(base) => godwit_file::write(&self.0, format!("{base} {boot}"), WriteOptions::ATOMIC),
+            Some(base) => godwit_os::file::write(&self.0, format!("{base} {boot}"), WriteOptions::ATOMIC),
             None if self.0.exists() => fs::remove_file(&self.0),
             None => Ok(()),
         }

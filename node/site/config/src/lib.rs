@@ -287,7 +287,7 @@ impl Config {
     }
 
     fn check(layers: &Layers) -> Result<Self, BadConfig> {
-        let deadline_scale = layers.get("deadline_scale", parse::integer(1, godwit_deadline::SCALE_MAX))?;
+        let deadline_scale = layers.get("deadline_scale", parse::integer(1, godwit_os::deadline::SCALE_MAX))?;
         let offer_window: u64 = layers.get("offer_window_ms", parse::integer(50, MAX_WINDOW.0))?;
         let net = Net::check(layers)?;
         let kubernetes = KubernetesSettings {

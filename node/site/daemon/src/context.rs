@@ -71,7 +71,7 @@ pub(super) struct SiteContext {
     pub metrics: Metrics,
     pub keepers: Keepers,
     pub disk: Arc<DiskKeeper>,
-    pub retention: Arc<godwit_retention::Retention>,
+    pub retention: Arc<godwit_space::retention::Retention>,
     pub drain: super::drain_book::DrainBook,
     pub claims: Claims,
     pub balancing: Arc<godwit_daemon_routing::balancing::Balancing>,

@@ -5,9 +5,9 @@ use std::path::Path;
 
 use ed25519_dalek::SigningKey;
 use godwit_config::storage::layout::BEGUN;
-use godwit_file::WriteOptions;
 use godwit_net::{Endpoint, PublishError};
 use godwit_options::error::chain;
+use godwit_os::file::WriteOptions;
 use godwit_protocol::attributes::Tag;
 use godwit_protocol::bounded::Text;
 use godwit_protocol::handoff::direct::DirectMessage;
@@ -44,7 +44,7 @@ pub fn first_sequence(data: &Path, now: Time) -> u64 {
     let path = data.join(BEGUN);
     let before: Option<u64> = fs::read_to_string(&path).ok().and_then(|text| text.trim().parse().ok());
     let begun = before.map_or(now.0, |before| now.0.max(before.saturating_add(1)));
-    if let Err(error) = godwit_file::write(&path, format!("{begun}\n"), WriteOptions::DURABLE) {
+    if let Err(error) = godwit_os::file::write(&path, format!("{begun}\n"), WriteOptions::DURABLE) {
         warn!(
             error = chain(&error),
             "cannot save the gossip sequence: a clock set back may make peers ignore this site"

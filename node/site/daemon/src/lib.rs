@@ -98,7 +98,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     // A re-execution through `/proc/self/exe` changes the process name, so set it.
     helpers::take_name(c"godwit");
     reap_inherited();
-    godwit_deadline::set_scale(config.deadline_scale);
+    godwit_os::deadline::set_scale(config.deadline_scale);
     if let Some(hold) = machine::hold(&config.data_dir, &Board::here()) {
         return if offline::wait(&config, hold).await? { reexec() } else { Ok(()) };
     }

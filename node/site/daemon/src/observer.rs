@@ -70,7 +70,7 @@ pub async fn follow_accepting(
     told: &mut (dyn FnMut(&Followed) + Send),
 ) -> anyhow::Result<Followed> {
     let mut signals = StopSignals::listen().context("listen for signals")?;
-    godwit_deadline::set_scale(config.deadline_scale);
+    godwit_os::deadline::set_scale(config.deadline_scale);
     watchdog::allow_transition();
     let founding = genesis::load(&config.genesis)?;
     // A follower exists to be audited, so "auto" keeps all blocks, whatever their size.

@@ -66,7 +66,7 @@ fn is_held(config: &Config) -> bool {
 
 async fn stop_containers(config: &Config) -> anyhow::Result<()> {
     // As after a reboot, the site starts them again if `godwit disk-moved` lets it run.
-    godwit_file::write(&config.data_dir.join(RESTARTED), "", godwit_file::WriteOptions::DURABLE)?;
+    godwit_os::file::write(&config.data_dir.join(RESTARTED), "", godwit_os::file::WriteOptions::DURABLE)?;
     let engine = engine_config(config, &genesis::load(&config.genesis)?, Tunnel::new().0);
     let containers = teardown::stop_containers(&LazyRuntime::new(config.engine.clone(), engine)).await?;
     info!(containers, "stopped the containers, because another machine runs this site");

@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
-use godwit_deadline::program::{RunError, within};
-use godwit_deadline::scaled;
 use godwit_options::error::chain;
+use godwit_os::deadline::program::{RunError, within};
+use godwit_os::deadline::scaled;
 use godwit_protocol::effect::Power;
 use tokio::process::Command;
 use tokio_util::sync::CancellationToken;

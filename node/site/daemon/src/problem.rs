@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use godwit_api::error::{ApiProblem, Kind};
 use godwit_containers::ErrorKind;
-use godwit_deadline::scaled;
 use godwit_ledger::state::State;
+use godwit_os::deadline::scaled;
 use godwit_protocol::version::TAGGED_RULES;
 use godwit_protocol::{ContainerId, Millis, Time};
 

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use godwit_api::caller::UserRole;
 use godwit_api::operation::revision::RevisionOrder;
 use godwit_config::storage::layout::WAITING_REVISIONS;
-use godwit_file::WriteOptions;
+use godwit_os::file::WriteOptions;
 use godwit_protocol::actor::Actor;
 use godwit_protocol::bounded::Text;
 use godwit_protocol::operator::Home;
@@ -102,7 +102,7 @@ impl WaitingRevisions {
             // The order has the job's environment and secrets.
             Some(waiting) => {
                 DirBuilder::new().recursive(true).mode(0o700).create(&self.directory)?;
-                godwit_file::write(&file, serde_json::to_vec(waiting)?, WriteOptions::DURABLE.mode(0o600))
+                godwit_os::file::write(&file, serde_json::to_vec(waiting)?, WriteOptions::DURABLE.mode(0o600))
             }
             None if file.exists() => fs::remove_file(file).and_then(|()| File::open(&self.directory)?.sync_all()),
             None => Ok(()),

@@ -1,8 +1,9 @@
 //! Measures what takes a site's disk, and lists, removes and collects the data that the site has set aside. `docs/disk-space.md`
-//! describes the behaviour. All calls block.
+//! describes the behaviour. [`retention`] decides which blocks of the ledger it keeps. All calls block.
 
 mod items;
 mod metrics;
+pub mod retention;
 mod set_aside;
 mod usage;
 

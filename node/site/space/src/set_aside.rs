@@ -14,8 +14,8 @@ use godwit_config::storage::json;
 use godwit_config::storage::layout::SET_ASIDE_BOOK;
 use godwit_containers::copy::scratch;
 use godwit_containers::tree_move::sync_name;
-use godwit_file::WriteOptions;
 use godwit_options::build;
+use godwit_os::file::WriteOptions;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tracing::{info, warn};
@@ -212,7 +212,8 @@ impl SetAside {
             }
         }
         info!(item = removal.id, bytes = removal.size_bytes, user = removal.user, "removing set-aside data");
-        let remove = |path: &Path| if path.is_dir() { godwit_disk::remove_tree(path) } else { fs::remove_file(path) };
+        let remove =
+            |path: &Path| if path.is_dir() { godwit_os::disk::remove_tree(path) } else { fs::remove_file(path) };
         let removed = sync_name(&nameless).and_then(|()| remove(&nameless));
         // A full disk has room for the record only now.
         self.write(&mut self.book.lock());
@@ -223,7 +224,7 @@ impl SetAside {
     fn write(&self, book: &mut Book) {
         let bytes = serde_json::to_vec(&*book).unwrap_or_default();
         if bytes != book.saved {
-            match godwit_file::write(&self.data_dir.join(SET_ASIDE_BOOK), &bytes, WriteOptions::DURABLE) {
+            match godwit_os::file::write(&self.data_dir.join(SET_ASIDE_BOOK), &bytes, WriteOptions::DURABLE) {
                 Ok(()) => book.saved = bytes,
                 Err(error) => warn!(%error, "cannot save {SET_ASIDE_BOOK}"),
             }

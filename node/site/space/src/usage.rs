@@ -13,8 +13,8 @@ use godwit_config::storage::layout::{
 use godwit_config::storage::rebuild::ASIDE;
 use godwit_containers::containers::{ContainerFiles, EVICTED};
 use godwit_containers::disk::{free_bytes, total_bytes};
-use godwit_disk::measure_tree;
 use godwit_options::build;
+use godwit_os::disk::measure_tree;
 
 use crate::SetAside;
 use crate::items::entries;

@@ -13,13 +13,13 @@ use std::time::{Duration, Instant};
 
 use chronicle::Chronicle;
 use clap::Args;
-use godwit_file::{PendingFile, WriteOptions};
 use godwit_ledger::audit::{Auditor, Checkpoint, Fault, Finding, Progress, Report, Stored};
 use godwit_ledger::block::Block;
 use godwit_ledger::genesis::VersionedGenesis;
 use godwit_ledger::recover::{Accepted, Break};
 use godwit_ledger::rules::Applied;
 use godwit_options::error::chain;
+use godwit_os::file::{PendingFile, WriteOptions};
 use godwit_project::client::ApiClient;
 use godwit_project::terminal::error::CliError;
 use godwit_project::terminal::output::Out;

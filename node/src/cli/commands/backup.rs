@@ -13,7 +13,7 @@ use clap::Args;
 use console::Term;
 use futures::TryStreamExt;
 use godwit_api::view::ContainerView;
-use godwit_file::{PendingFile, WriteOptions};
+use godwit_os::file::{PendingFile, WriteOptions};
 use godwit_project::client::ApiClient;
 use godwit_project::terminal::error::CliError;
 use godwit_project::terminal::input;

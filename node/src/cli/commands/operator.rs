@@ -14,7 +14,7 @@ use godwit_api::view::{Appended, ContainerView, InvitationState, InvitationView,
 use godwit_config::Config;
 use godwit_config::storage::operator::{self, Credentials};
 use godwit_config::storage::{json, key};
-use godwit_deadline::scaled;
+use godwit_os::deadline::scaled;
 use godwit_project::client::ApiClient;
 use godwit_project::terminal::error::{ApiError, CliError};
 use godwit_project::terminal::input;

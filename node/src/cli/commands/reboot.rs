@@ -7,7 +7,7 @@ use clap::Args;
 use godwit_api::view::{
     ContainerView, DrainOutcome, OfferView, Reboot, RebootRound, RebootState, RebootView, SiteView,
 };
-use godwit_deadline::scaled;
+use godwit_os::deadline::scaled;
 use godwit_project::client::ApiClient;
 use godwit_project::terminal::error::CliError;
 use godwit_project::terminal::input;

@@ -11,7 +11,7 @@ use ed25519_dalek::SigningKey;
 use futures::future::select_ok;
 use godwit_access::join::{self, Token};
 use godwit_access::transport::{client_config, peer_key};
-use godwit_file::WriteOptions;
+use godwit_os::file::WriteOptions;
 use godwit_protocol::bounded::Text;
 use quinn::{Connection, Endpoint};
 use tokio::time::timeout;
@@ -59,7 +59,7 @@ pub async fn join(
     ensure!(genesis.mesh() == token.mesh, "the site has sent the genesis of another mesh than the token's");
     let write = || {
         file.parent().map_or(Ok(()), std::fs::create_dir_all)?;
-        godwit_file::write(file, &text, WriteOptions::DURABLE.mode(0o644))
+        godwit_os::file::write(file, &text, WriteOptions::DURABLE.mode(0o644))
     };
     write().with_context(|| format!("write {path} (`--genesis` names another file)"))?;
     Ok(genesis.body.name.to_string())

@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::{fs, io};
 
-use godwit_file::WriteOptions;
 use godwit_ledger::recover::Accepted;
+use godwit_os::file::WriteOptions;
 use godwit_protocol::{ClientId, Hash, MeshId, OperatorId};
 
 use crate::store;
@@ -27,7 +27,7 @@ pub fn accept(state_dir: &Path, block: Hash) -> io::Result<()> {
     let mut hashes = read(&path);
     hashes.insert(block);
     fs::create_dir_all(state_dir)?;
-    godwit_file::write(&path, lines(&hashes), WriteOptions::DURABLE)
+    godwit_os::file::write(&path, lines(&hashes), WriteOptions::DURABLE)
 }
 
 #[derive(Debug)]

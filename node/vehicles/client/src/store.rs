@@ -8,8 +8,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use godwit_access::directory::RESPONSE_MAX;
 use godwit_access::view::{Anchor, View};
-use godwit_file::WriteOptions;
 use godwit_ledger::genesis::VersionedGenesis;
+use godwit_os::file::WriteOptions;
 use godwit_protocol::{ClientId, Time};
 use parking_lot::Mutex;
 use tracing::warn;
@@ -99,7 +99,7 @@ impl Cache {
 
 pub fn save(path: &Path, bytes: &[u8]) {
     let created = path.parent().map_or(Ok(()), fs::create_dir_all);
-    if let Err(error) = created.and_then(|()| godwit_file::write(path, bytes, WriteOptions::DURABLE)) {
+    if let Err(error) = created.and_then(|()| godwit_os::file::write(path, bytes, WriteOptions::DURABLE)) {
         warn!(%error, "cannot write {}: name a writable directory with `--state-dir`", path.display());
     }
 }

@@ -4,7 +4,7 @@ use std::io;
 use std::process::Stdio;
 use std::time::Duration;
 
-use godwit_deadline::program::{RunError, within};
+use godwit_os::deadline::program::{RunError, within};
 use tokio::process::Command;
 
 use crate::{Error, Sample, Samples};

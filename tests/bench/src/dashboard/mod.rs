@@ -103,7 +103,7 @@ fn large_mesh(args: &DashboardArgs) -> Result<()> {
         println!("\nThat site afterwards: {:.1} MB resident.", founding::resident_mb(std::slice::from_ref(&node))?);
     }
     node.stop()?;
-    Ok(godwit_disk::remove_tree(dir)?)
+    Ok(godwit_os::disk::remove_tree(dir)?)
 }
 
 /// Adds an admin. Returns its password.

@@ -58,7 +58,7 @@ pub fn measure(dir: &Path, blocks: u64) -> Result<(CatchUp, Kept)> {
     let (bytes, signatures) = forge_into(&nodes[1], &mut forge, blocks)?;
     for other in &nodes[2..] {
         let (from, to) = (founding::data(&nodes[1])?.join(LEDGER), founding::data(other)?);
-        godwit_disk::remove_tree(to.join(LEDGER)).context("drop an empty ledger")?;
+        godwit_os::disk::remove_tree(to.join(LEDGER)).context("drop an empty ledger")?;
         run(std::process::Command::new("cp").arg("-r").arg(from).arg(&to))?;
     }
     nodes.iter().try_for_each(Node::start)?;
@@ -84,7 +84,7 @@ fn resident_without_blocks(nodes: &[Node]) -> Result<f64> {
 pub fn forge_into(node: &Node, forge: &mut Forge, blocks: u64) -> Result<(u64, usize)> {
     let data = founding::data(node)?;
     let ledger = data.join(LEDGER);
-    godwit_disk::remove_tree(&ledger).context("drop an empty ledger")?;
+    godwit_os::disk::remove_tree(&ledger).context("drop an empty ledger")?;
     Wal::found(&data.join(WAL))?;
     let (mut store, _) = Disk::open(&ledger, forge.genesis())?;
     let mut signatures = 0;

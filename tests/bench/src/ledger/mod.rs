@@ -89,7 +89,7 @@ pub fn measure(quick: bool) -> Result<Ledger> {
     (ledger.catch_up, ledger.per_100k_blocks) = (Some(catch_up), Some(kept));
     ledger.audit = absence::audits(amount.signatures)?;
     // Kept when something failed.
-    let _ = godwit_disk::remove_tree(&dir);
+    let _ = godwit_os::disk::remove_tree(&dir);
     Ok(ledger)
 }
 
@@ -105,7 +105,7 @@ pub fn saturation() -> Result<Saturation> {
         validator_us.extend(loaded.iter().map(|load| load.validators_us_per_record / 4.0));
     }
     // Kept when something failed.
-    let _ = godwit_disk::remove_tree(&dir);
+    let _ = godwit_os::disk::remove_tree(&dir);
     Ok(Saturation { validator_us: Figures::of(validator_us).p50, replica_us: Figures::of(replica_us).p50 })
 }
 

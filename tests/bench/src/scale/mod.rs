@@ -93,7 +93,7 @@ pub fn run(args: &ScaleArgs) -> Result<()> {
         }
     }
     // Kept when something failed.
-    let _ = godwit_disk::remove_tree(&dir);
+    let _ = godwit_os::disk::remove_tree(&dir);
     Ok(())
 }
 

@@ -75,7 +75,7 @@ fn main() -> Result<()> {
         fs::write(file, json + "\n").with_context(|| format!("write {}", file.display()))?;
     }
     run.with_context(|| format!("round {} of seed {}; its logs are in {}", outcome.rounds, plan.seed, dir.display()))?;
-    let _ = godwit_disk::remove_tree(&dir);
+    let _ = godwit_os::disk::remove_tree(&dir);
     println!(
         "campaign: OK, seed {}, {} rounds, {} kills ({} times all at once), {} records committed, height {}, {} s",
         outcome.seed, outcome.rounds, outcome.kills, outcome.all_dead, outcome.records, outcome.height, outcome.seconds

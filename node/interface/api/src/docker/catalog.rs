@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use godwit_deadline::scaled;
 use godwit_options::{DEFAULT_NETWORK, HostNamespace, project_network};
+use godwit_os::deadline::scaled;
 use godwit_protocol::{ContainerId, Epoch, Time};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;

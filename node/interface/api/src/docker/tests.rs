@@ -101,7 +101,7 @@ async fn a_holder_sees_its_tenant_and_no_environment() {
 async fn a_tenants_first_list_is_whole_long_after_the_operators() {
     let (_, api) = mesh();
     names(&api, PROXY, "").await;
-    tokio::time::sleep(godwit_deadline::scaled(PATIENCE)).await;
+    tokio::time::sleep(godwit_os::deadline::scaled(PATIENCE)).await;
     assert_eq!(names(&api, TENANTS, "").await, "/db");
 }
 

@@ -34,7 +34,7 @@ impl Http {
     pub fn new(ca_pem: Option<&str>) -> reqwest::Result<Self> {
         let builder = reqwest::Client::builder().redirect(reqwest::redirect::Policy::none());
         let builder =
-            builder.timeout(godwit_deadline::scaled(ANSWER_WAIT)).user_agent("godwit").pool_max_idle_per_host(0);
+            builder.timeout(godwit_os::deadline::scaled(ANSWER_WAIT)).user_agent("godwit").pool_max_idle_per_host(0);
         match ca_pem {
             Some(pem) => builder.tls_certs_only(Certificate::from_pem_bundle(pem.as_bytes())?).build().map(Self),
             None => builder.build().map(Self),

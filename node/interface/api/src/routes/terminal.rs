@@ -11,7 +11,7 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use futures::StreamExt;
-use godwit_deadline::scaled;
+use godwit_os::deadline::scaled;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::time::timeout;

@@ -5,7 +5,7 @@ use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
-use godwit_file::Watermark;
+use godwit_os::file::Watermark;
 use rocksdb::{DB, Direction, ErrorKind, IteratorMode, LogLevel, Options, WriteBatch, WriteOptions};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};

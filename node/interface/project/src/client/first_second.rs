@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::view::{ContainerView, EndCause, EndingView};
-use godwit_deadline::scaled;
+use godwit_os::deadline::scaled;
 use serde::de::IgnoredAny;
 use tokio::time::{Instant, sleep, timeout};
 

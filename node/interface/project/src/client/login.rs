@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 
 use godwit_api::tls::fingerprint;
 use godwit_config::storage::json;
-use godwit_file::WriteOptions;
+use godwit_os::file::WriteOptions;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{CryptoProvider, aws_lc_rs, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
@@ -46,7 +46,7 @@ impl SavedLogin {
         let write = || {
             let directory = path.parent().unwrap_or(&path);
             std::fs::create_dir_all(directory)?;
-            godwit_file::write(&path, serde_json::to_vec(self)?, WriteOptions::ATOMIC.mode(0o600).concurrent())
+            godwit_os::file::write(&path, serde_json::to_vec(self)?, WriteOptions::ATOMIC.mode(0o600).concurrent())
         };
         write().map_err(CliError::file("write", &path))?;
         Ok(path)

@@ -24,7 +24,7 @@ use godwit_api::error::ApiProblem;
 use godwit_api::request::Notice;
 use godwit_api::view::HealthView;
 use godwit_config::Config;
-use godwit_deadline::scaled;
+use godwit_os::deadline::scaled;
 use godwit_protocol::Time;
 use login::{Pin, SavedLogin};
 use parking_lot::Mutex;

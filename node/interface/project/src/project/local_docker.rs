@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use godwit_api::view::is_anonymous_in_docker;
 use godwit_containers::engine::docker::has_mesh_id;
-use godwit_deadline::program::within;
-use godwit_deadline::scaled;
 use godwit_options::is_path_volume;
+use godwit_os::deadline::program::within;
+use godwit_os::deadline::scaled;
 use tokio::process::Command;
 
 use super::plan::{Plan, Step};

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
-use godwit_deadline::scaled;
+use godwit_os::deadline::scaled;
 use nix::sys::socket::{Shutdown, shutdown};
 use rustix::process::{Pid, Signal, kill_process_group};
 

@@ -44,7 +44,7 @@ impl Default for Options {
     fn default() -> Self {
         Self {
             limits: dirty::Limits::default(),
-            patience: godwit_deadline::scaled(Duration::from_millis(100)),
+            patience: godwit_os::deadline::scaled(Duration::from_millis(100)),
             interval: Duration::from_millis(100),
             extra_bytes: 1 << 30,
             compares: false,

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures::stream::{self, BoxStream};
 use futures::{AsyncRead, AsyncWrite, StreamExt};
-use godwit_deadline::scaled;
+use godwit_os::deadline::scaled;
 use libp2p::PeerId;
 use libp2p::core::muxing::{StreamMuxer, StreamMuxerEvent};
 use parking_lot::Mutex;

@@ -65,7 +65,7 @@ impl Quic {
         let mut transport = TransportConfig::default();
         transport
             .congestion_controller_factory(Arc::new(congestion::Factory))
-            .max_idle_timeout(Some(VarInt::from_u32(IDLE_MAX_MS * godwit_deadline::scale()).into()))
+            .max_idle_timeout(Some(VarInt::from_u32(IDLE_MAX_MS * godwit_os::deadline::scale()).into()))
             .keep_alive_interval(Some(KEEP_ALIVE))
             .max_concurrent_bidi_streams(STREAMS_MAX.into())
             .max_concurrent_uni_streams(0_u32.into())

@@ -5,7 +5,7 @@
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::time::{Duration, Instant};
 
-use godwit_deadline::scaled;
+use godwit_os::deadline::scaled;
 use godwit_protocol::{MeshId, SiteId};
 use libp2p::PeerId;
 use libp2p_stream::Control;

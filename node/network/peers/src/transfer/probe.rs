@@ -7,7 +7,7 @@
 use std::io;
 use std::time::{Duration, Instant};
 
-use godwit_deadline::scaled;
+use godwit_os::deadline::scaled;
 use godwit_protocol::SiteId;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::sync::MutexGuard;

@@ -90,7 +90,7 @@ impl CheckpointInfo {
 
 /// The directory, empty: without what an earlier attempt has left.
 pub(super) fn begin(dir: &Path) -> Result<(), ErrorKind> {
-    match godwit_disk::remove_tree(dir) {
+    match godwit_os::disk::remove_tree(dir) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(ErrorKind::io("clear", dir)(error)),
         _ => {}
     }

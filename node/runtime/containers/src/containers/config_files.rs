@@ -95,7 +95,7 @@ pub(super) fn send(config: &Config, deploy: &Deploy, spec_dir: &Path) -> Result<
 pub(super) fn remove(config: &Config, container: ContainerId) -> Result<(), ErrorKind> {
     drop(fs::remove_file(config.edits_file(container)));
     let directory = config.files_dir(container);
-    match godwit_disk::remove_tree(&directory) {
+    match godwit_os::disk::remove_tree(&directory) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(ErrorKind::io("remove", &directory)(error)),
         _ => Ok(()),
     }

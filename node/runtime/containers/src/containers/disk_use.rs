@@ -6,7 +6,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
-use godwit_disk::{DiskUsage, Project, measure_deleted, measure_tree};
+use godwit_os::disk::{DiskUsage, Project, measure_deleted, measure_tree};
 use godwit_protocol::{ContainerId, ImageId};
 
 use super::Containers;
@@ -82,7 +82,7 @@ impl ContainerFiles {
     /// Frees the blocks that it has allocated and not written. It must not run meanwhile. Blocks.
     pub fn release_preallocated(&self) {
         let bound = ["hosts", "hostname", "resolv.conf"].map(|name| self.log.with_file_name(name));
-        self.trees().chain(&bound).for_each(|path| drop(godwit_disk::release_preallocated(path)));
+        self.trees().chain(&bound).for_each(|path| drop(godwit_os::disk::release_preallocated(path)));
     }
 
     /// Measures its layer, volumes and deleted files. Blocks.

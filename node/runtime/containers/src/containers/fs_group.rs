@@ -16,7 +16,8 @@ impl<E: Engine> Containers<E> {
         for VolumeDirs { own: directory, .. } in self.lasting(found, deploy) {
             let root = directory.join(CONTENT);
             on_thread(move || {
-                godwit_disk::give_to_group(&root, group, trusts_root).map_err(ErrorKind::io("apply fsGroup to", &root))
+                godwit_os::disk::give_to_group(&root, group, trusts_root)
+                    .map_err(ErrorKind::io("apply fsGroup to", &root))
             })
             .await?;
         }

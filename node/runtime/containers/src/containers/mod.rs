@@ -65,7 +65,7 @@ pub use freeze::SPACE as CHECKPOINT_SPACE;
 use godwit_checkpoint::criu::Criu;
 use godwit_checkpoint::inventory::Terms;
 use godwit_checkpoint::precopy;
-use godwit_deadline::scaled;
+use godwit_os::deadline::scaled;
 use godwit_protocol::{Address, ContainerId, Millis};
 pub use hooks::LEFT_TO_HOOK;
 pub use kept_volumes::{

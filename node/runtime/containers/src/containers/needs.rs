@@ -145,7 +145,7 @@ impl NeedsBook<'_> {
         for file in [self.file(container), self.expected_file(container), self.plan_file(container)] {
             drop(fs::remove_file(file));
         }
-        drop(godwit_disk::remove_tree(self.supervisor_directory(container)));
+        drop(godwit_os::disk::remove_tree(self.supervisor_directory(container)));
     }
 }
 

@@ -19,9 +19,9 @@ use std::time::{Duration, Instant};
 
 use futures::FutureExt;
 use godwit_checkpoint::precopy;
-use godwit_deadline::scaled;
 use godwit_oci::AWAITED;
 use godwit_oci::settings::Settings;
+use godwit_os::deadline::scaled;
 use godwit_protocol::ContainerId;
 use tokio::sync::{Mutex, Notify, OwnedMutexGuard};
 use tokio::time::timeout;
@@ -226,7 +226,7 @@ impl<E: Engine> Containers<E> {
         turn: Turn,
     ) -> Result<Arc<PendingStart>, ErrorKind> {
         let (at, log) = (self.target_work_dir(container), self.imported_log(container, found));
-        let settings = Settings { criu: self.config.criu.clone(), deadline_scale: godwit_deadline::scale() };
+        let settings = Settings { criu: self.config.criu.clone(), deadline_scale: godwit_os::deadline::scale() };
         let is_detached = self.sleepers.is_asleep(&container);
         // A sleeper's checkpoint is this site's own: one that would have to be verified is not taken.
         let verifies =

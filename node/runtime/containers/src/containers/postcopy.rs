@@ -276,7 +276,7 @@ mod tests {
         let work_dir = containers.target_work_dir(container);
         work_dir.make().unwrap();
         File::create(work_dir.lost()).unwrap();
-        godwit_disk::remove_tree(work_dir.root()).unwrap();
+        godwit_os::disk::remove_tree(work_dir.root()).unwrap();
         let fill = || containers.complete_postcopy(container, PathBuf::new(), PathBuf::new(), Completion::InPlace);
         assert!(matches!(fill().await, Err(ErrorKind::PagesLost)));
         containers.stop_found(container).await.unwrap();

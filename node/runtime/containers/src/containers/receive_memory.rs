@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use godwit_checkpoint::pages::Connection;
 use godwit_checkpoint::precopy::{Limits, Receiver, WarmPages};
-use godwit_deadline::scaled;
 use godwit_options::clock::now;
+use godwit_os::deadline::scaled;
 use godwit_protocol::ContainerId;
 use godwit_protocol::container::Kind;
 

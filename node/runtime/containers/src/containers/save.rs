@@ -174,7 +174,7 @@ impl<E: Engine> Containers<E> {
         };
         let saving = on_thread(move || {
             let saved = job.run(&mut saver.state(), with_memory.then_some(hooks));
-            let _ = godwit_disk::remove_tree(&job.dir);
+            let _ = godwit_os::disk::remove_tree(&job.dir);
             Ok((saved, job.members))
         });
         let (saved, members) = tokio::join!(saving, running_hooks).0?;

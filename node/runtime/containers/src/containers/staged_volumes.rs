@@ -39,7 +39,7 @@ pub fn stage_volumes(
     let (deploy, staged) = (&as_removed(state, own.spec.deploy.clone()), staged_dir(state, container));
     let Some(scope) = deploy.volume_scope else { return Ok(()) };
     let partial = staged.with_extension("partial");
-    let clear = |path: &Path| if path.exists() { godwit_disk::remove_tree(path) } else { Ok(()) };
+    let clear = |path: &Path| if path.exists() { godwit_os::disk::remove_tree(path) } else { Ok(()) };
     clear(&partial).map_err(ErrorKind::io("remove", &partial))?;
     let mut volumes = Vec::new();
     for at in own.mount_points() {

@@ -6,7 +6,7 @@
 use std::fs;
 use std::path::PathBuf;
 
-use godwit_file::WriteOptions;
+use godwit_os::file::WriteOptions;
 use godwit_protocol::ContainerId;
 
 use super::Containers;
@@ -34,7 +34,7 @@ impl<E: Engine> Containers<E> {
     pub(super) fn set_stopped_flag(&self, container: ContainerId, code: i64) -> Result<(), ErrorKind> {
         let flag = self.stopped_flag(container);
         let written = flag.parent().map_or(Ok(()), fs::create_dir_all);
-        let written = written.and_then(|()| godwit_file::write(&flag, code.to_string(), WriteOptions::DURABLE));
+        let written = written.and_then(|()| godwit_os::file::write(&flag, code.to_string(), WriteOptions::DURABLE));
         written.map_err(ErrorKind::io("write", &flag)).inspect(|()| self.keep_image(container))
     }
 

@@ -8,9 +8,9 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use godwit_checkpoint::precopy::WarmPages;
-use godwit_deadline::scaled;
 use godwit_layer::ChunkCache;
 use godwit_options::clock::now;
+use godwit_os::deadline::scaled;
 use godwit_protocol::ContainerId;
 
 use super::Containers;

@@ -25,7 +25,7 @@ pub fn sweep(directory: &Path) {
     let is_abandoned = |name: &str| name.starts_with(PREFIX) && is_scratch(name) && !name.starts_with(&*OWN_PREFIX);
     for entry in std::fs::read_dir(directory).into_iter().flatten().flatten() {
         if entry.file_name().to_str().is_some_and(is_abandoned) {
-            drop(godwit_disk::remove_tree(entry.path()));
+            drop(godwit_os::disk::remove_tree(entry.path()));
         }
     }
 }

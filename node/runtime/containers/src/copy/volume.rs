@@ -174,7 +174,7 @@ impl StagedVolume {
 
 impl Drop for StagedVolume {
     fn drop(&mut self) {
-        drop(godwit_disk::remove_tree(&self.directory));
+        drop(godwit_os::disk::remove_tree(&self.directory));
     }
 }
 

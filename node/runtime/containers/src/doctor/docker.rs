@@ -5,7 +5,7 @@ use std::path::Path;
 use bollard::models::{LocalNodeState, SystemInfo};
 use bollard::query_parameters::InspectNetworkOptions;
 use bollard::{API_DEFAULT_VERSION, Docker};
-use godwit_deadline::scaled;
+use godwit_os::deadline::scaled;
 
 use super::host::{MEMORY_CONTROLLER, disk};
 use super::{Check, DEADLINE, PRUNE};

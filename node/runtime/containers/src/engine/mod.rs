@@ -13,10 +13,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use futures::stream::BoxStream;
-use godwit_deadline::scaled;
 use godwit_layer::Form;
 use godwit_options::error::chain;
 use godwit_options::{HealthCheck, NetworkOptions, RunOptions};
+use godwit_os::deadline::scaled;
 use godwit_protocol::{Bytes, ContainerId, ImageId};
 use procfs::process::Process;
 use serde::{Deserialize, Serialize};

@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
-use godwit_deadline::scaled;
+use godwit_os::deadline::scaled;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use oci_spec::runtime::Process as OciProcess;
@@ -241,7 +241,7 @@ pub(super) fn end_leftovers(run: &Path) {
         if let Some(processes) = Processes::of(&directory) {
             processes.kill();
         }
-        drop(godwit_disk::remove_tree(directory));
+        drop(godwit_os::disk::remove_tree(directory));
     }
 }
 

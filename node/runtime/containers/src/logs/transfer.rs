@@ -26,9 +26,9 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::Duration;
 
-use godwit_deadline::scaled;
-use godwit_file::{PendingFile, WriteOptions};
 use godwit_layer::SessionError;
+use godwit_os::deadline::scaled;
+use godwit_os::file::{PendingFile, WriteOptions};
 
 use super::known::{Abridger, KnownLog};
 use super::output::{ENGINE_TIMEOUT, Output, last_of};
@@ -167,7 +167,7 @@ impl ImportProgress {
 
     fn write(&self, work_dir: &Path) -> io::Result<()> {
         let lines = [self.source_line.as_slice(), b"\n", &self.written].concat();
-        godwit_file::write(&work_dir.join(Self::FILE), lines, WriteOptions::ATOMIC)
+        godwit_os::file::write(&work_dir.join(Self::FILE), lines, WriteOptions::ATOMIC)
     }
 }
 

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use godwit_checkpoint::criu::Tree;
 use godwit_checkpoint::inventory::{ConnectionSurvey, Connections, Obstacle};
-use godwit_deadline::scaled;
+use godwit_os::deadline::scaled;
 use tokio::io::{AsyncBufReadExt, BufReader};
 
 use super::helpers;

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 pub use godwit_checkpoint::pages::guard;
 use godwit_checkpoint::pages::guard_at;
-use godwit_deadline::scaled;
+use godwit_os::deadline::scaled;
 
 /// A guard listens within milliseconds; on a machine that is busy with everything else, within seconds.
 const STARTING: Duration = Duration::from_secs(10);
@@ -89,7 +89,7 @@ pub fn take_name(name: &CStr) {
 /// Its errors go where the site's go; nothing else comes from it.
 fn helper(name: &str) -> Command {
     let mut command = Command::new(SELF);
-    command.env(godwit_deadline::VARIABLE, godwit_deadline::scale().to_string());
+    command.env(godwit_os::deadline::VARIABLE, godwit_os::deadline::scale().to_string());
     command.arg(name).stdin(Stdio::null()).stdout(Stdio::null());
     command
 }

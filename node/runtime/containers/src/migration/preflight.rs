@@ -12,10 +12,10 @@ use std::time::{Duration, Instant};
 
 use godwit_checkpoint::criu::{self, Tree};
 use godwit_checkpoint::inventory::{self, Databases, Obstacle, Terms};
-use godwit_deadline::scaled;
 use godwit_oci::IPC;
 use godwit_oci::external::ContainerView;
 use godwit_options::capability_names;
+use godwit_os::deadline::scaled;
 use godwit_protocol::Bytes;
 use godwit_protocol::machine::SocketKinds;
 use nix::net::if_::InterfaceFlags;

@@ -16,9 +16,9 @@ use std::time::{Duration, Instant};
 
 use godwit_checkpoint::inventory::Carried;
 use godwit_checkpoint::pages::{self, Connection, MemoryStore, Progress, Service, Store, guard};
-use godwit_deadline::scaled;
 use godwit_oci::SOCKET;
 use godwit_oci::link::{Link, Listener, RuntimeStatus, SiteCommand};
+use godwit_os::deadline::scaled;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use parking_lot::{Mutex, MutexGuard};
 

@@ -154,7 +154,7 @@ impl WorkDir {
                 return;
             }
         }
-        match godwit_disk::remove_tree(&self.root) {
+        match godwit_os::disk::remove_tree(&self.root) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 tracing::warn!(folder = %self.root.display(), %error, "cannot remove a handoff's work directory");
             }
@@ -215,7 +215,7 @@ mod tests {
         let work_dir = || WorkDir::arriving(run.path(), state.path(), ContainerId([1; 16]));
         work_dir().make().unwrap();
         fs::write(work_dir().lost(), "").unwrap();
-        godwit_disk::remove_tree(run.path().join("containers")).unwrap();
+        godwit_os::disk::remove_tree(run.path().join("containers")).unwrap();
         assert!(work_dir().lost().exists());
         work_dir().clear();
         assert!(!work_dir().lost().exists());

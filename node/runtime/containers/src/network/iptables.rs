@@ -5,8 +5,8 @@
 
 use std::process::Output;
 
-use godwit_deadline::program::{RunError, within};
-use godwit_deadline::scaled;
+use godwit_os::deadline::program::{RunError, within};
+use godwit_os::deadline::scaled;
 use tokio::process::Command;
 
 use super::interface::BRIDGE;

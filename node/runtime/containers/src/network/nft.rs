@@ -3,8 +3,8 @@
 use std::fmt::Display;
 use std::time::Duration;
 
-use godwit_deadline::program::{RunError, within};
-use godwit_deadline::scaled;
+use godwit_os::deadline::program::{RunError, within};
+use godwit_os::deadline::scaled;
 use tokio::process::Command;
 
 use crate::ErrorKind;

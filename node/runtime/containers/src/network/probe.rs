@@ -12,7 +12,7 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use godwit_deadline::scaled;
+use godwit_os::deadline::scaled;
 use nix::libc;
 use parking_lot::Mutex;
 use socket2::{Domain, SockFilter, Socket, Type};

@@ -13,7 +13,7 @@ use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 use std::{env, fs, io};
 
-use godwit_deadline::scaled;
+use godwit_os::deadline::scaled;
 
 const SOCKET: &str = "NOTIFY_SOCKET";
 /// The unit's `WatchdogSec=`, if it has one.

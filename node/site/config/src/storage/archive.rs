@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
 
-use godwit_file::WriteOptions;
+use godwit_os::file::WriteOptions;
 use godwit_protocol::{SiteId, Time};
 use serde::{Deserialize, Serialize};
 
@@ -58,7 +58,7 @@ pub fn is_marked(data: &Path) -> bool {
 /// Begins or ends that duty.
 pub fn mark(data: &Path, is_archive: bool) -> io::Result<()> {
     match (is_marked(data), is_archive) {
-        (false, true) => godwit_file::write(&data.join(ARCHIVE), b"", WriteOptions::DURABLE),
+        (false, true) => godwit_os::file::write(&data.join(ARCHIVE), b"", WriteOptions::DURABLE),
         (true, false) => std::fs::remove_file(data.join(ARCHIVE)),
         _ => Ok(()),
     }

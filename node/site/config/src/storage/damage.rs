@@ -15,9 +15,9 @@ use godwit_api::ApiProblem;
 use godwit_api::tls::Identity;
 use godwit_api::users::Users;
 use godwit_api::view::{Problem, Registration};
-use godwit_file::WriteOptions;
 use godwit_ledger::{frames, wal};
 use godwit_options::clock::now;
+use godwit_os::file::WriteOptions;
 use godwit_protocol::protection::LEASE_MAX;
 use godwit_protocol::record::failover::FailoverChange;
 use godwit_protocol::{ContainerId, Millis, RecordId, decode};
@@ -78,7 +78,7 @@ const SIDE_FILES: &[(&str, Format, &str)] = &[
 /// Sets aside each side file that is not in its format. A failure is logged: the file's reader decides whether the site can start.
 pub fn check_side_files(data: &Path) {
     if stored_release(data) < own_release() {
-        drop(godwit_file::write(&data.join(RELEASE), env!("CARGO_PKG_VERSION"), WriteOptions::DURABLE));
+        drop(godwit_os::file::write(&data.join(RELEASE), env!("CARGO_PKG_VERSION"), WriteOptions::DURABLE));
     }
     for (entry, format, loss) in SIDE_FILES {
         for name in files_of(data, entry) {
@@ -111,7 +111,7 @@ pub fn check_side_files(data: &Path) {
     ] {
         if let Ok(Some(why)) = flaw(&data.join(name), format)
             && let Err(error) = report(data, &format!("`{name}` was damaged: {loss}"), &why)
-                .and_then(|_| godwit_file::write(&data.join(name), format!("{value}\n"), WriteOptions::DURABLE))
+                .and_then(|_| godwit_os::file::write(&data.join(name), format!("{value}\n"), WriteOptions::DURABLE))
         {
             warn!(%error, "cannot replace {name}");
         }
@@ -146,7 +146,7 @@ pub fn repair_activation(data: &Path, container: ContainerId, record: RecordId) 
         Err(error) => error.to_string(),
     };
     let summary = format!("`{name}` was damaged: the container counts as brought up after its takeover");
-    let replace = |()| godwit_file::write(&path, record.to_string(), WriteOptions::DURABLE.mode(0o600));
+    let replace = |()| godwit_os::file::write(&path, record.to_string(), WriteOptions::DURABLE.mode(0o600));
     if let Err(error) = report_once(data, &summary, &why).and_then(replace) {
         warn!(%error, "cannot replace {name}");
     }
@@ -233,8 +233,8 @@ pub fn open_users(data: &Path, registration: Registration) -> Result<Users, ApiP
 pub fn note_other_validators(data: &Path, has_others: bool) -> io::Result<()> {
     let marker = data.join(OTHER_VALIDATORS);
     match (marker.exists(), has_others) {
-        (false, true) => godwit_file::write(&marker, "", WriteOptions::DURABLE),
-        (true, false) => godwit_file::remove(&marker),
+        (false, true) => godwit_os::file::write(&marker, "", WriteOptions::DURABLE),
+        (true, false) => godwit_os::file::remove(&marker),
         _ => Ok(()),
     }
 }
@@ -292,7 +292,7 @@ pub fn report_once(data: &Path, summary: &str, why: &str) -> io::Result<()> {
 fn report(data: &Path, summary: &str, why: &str) -> io::Result<PathBuf> {
     let directory = rebuild::create_aside(data, now())?;
     if let Err(error) =
-        godwit_file::write(&directory.join(REPORT), format!("{summary}\n{why}\n"), WriteOptions::DURABLE)
+        godwit_os::file::write(&directory.join(REPORT), format!("{summary}\n{why}\n"), WriteOptions::DURABLE)
     {
         drop(fs::remove_dir(&directory));
         return Err(error);

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::Path;
 
-use godwit_file::WriteOptions;
+use godwit_os::file::WriteOptions;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -18,10 +18,10 @@ pub fn read<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
 
 /// Replaces a file. After a crash it holds the old value or the new one.
 pub fn write(path: &Path, value: &impl Serialize) -> io::Result<()> {
-    godwit_file::write(path, serde_json::to_vec(value)?, WriteOptions::DURABLE)
+    godwit_os::file::write(path, serde_json::to_vec(value)?, WriteOptions::DURABLE)
 }
 
 /// Replaces a file, or removes it if there is no value. A file that does not exist cannot be damaged.
 pub fn write_or_remove(path: &Path, value: Option<&impl Serialize>) -> io::Result<()> {
-    value.map_or_else(|| godwit_file::remove(path), |value| write(path, value))
+    value.map_or_else(|| godwit_os::file::remove(path), |value| write(path, value))
 }

@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::{fs, io};
 
-use godwit_file::WriteOptions;
 use godwit_ledger::frames;
+use godwit_os::file::WriteOptions;
 use godwit_protocol::OfferId;
 use godwit_protocol::handoff::JournalEntry;
 
@@ -33,7 +33,7 @@ pub fn open(data: &Path) -> Result<(Journal<JournalEntry>, Vec<JournalEntry>), E
         }
     };
     let loss = "a container in an open offer stays as it is until that offer ends";
-    godwit_file::write(&data.join(JOURNAL_LOST), "", WriteOptions::DURABLE)
+    godwit_os::file::write(&data.join(JOURNAL_LOST), "", WriteOptions::DURABLE)
         .and_then(|()| {
             if path.exists() {
                 damage::set_aside(data, &[JOURNAL], loss, &why)

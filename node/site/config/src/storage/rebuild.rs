@@ -9,7 +9,7 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
-use godwit_file::WriteOptions;
+use godwit_os::file::WriteOptions;
 use godwit_protocol::{MeshId, SiteId, Time};
 use nix::fcntl::{FcntlArg, fcntl};
 use nix::libc;
@@ -78,7 +78,7 @@ pub fn forgot(data: &Path) -> Result<Option<Time>, Error> {
 
 /// Stores the time of the loss.
 pub fn write_forgot(data: &Path, since: Time) -> io::Result<()> {
-    godwit_file::write(&data.join(FORGOT), format!("{}\n", since.0), WriteOptions::DURABLE)
+    godwit_os::file::write(&data.join(FORGOT), format!("{}\n", since.0), WriteOptions::DURABLE)
 }
 
 /// Moves ledger and write-ahead log aside, at `now` by this site's clock. Without any, the site only does not vote.
@@ -147,7 +147,7 @@ impl UsedMark {
     pub fn write(&self, members: Vec<SiteId>) {
         let text = members.iter().fold(format!("{}\n", self.mesh), |text, site| format!("{text}{site}\n"));
         if self.members() != Some(members) {
-            drop(godwit_file::write(&self.path, text, WriteOptions::DURABLE));
+            drop(godwit_os::file::write(&self.path, text, WriteOptions::DURABLE));
         }
     }
 }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::view::BackupStore;
-use godwit_retention::segment::{self, Segment, Segments};
+use godwit_space::retention::segment::{self, Segment, Segments};
 
 use super::create::upload;
 use super::download::restore;

@@ -127,7 +127,7 @@ impl Backups {
         let mut files = self.context.runtime.container_files().await.unwrap_or_default();
         files.retain(|its| members.contains(&its.container));
         let measure = move || {
-            Ok(files.iter().flat_map(ContainerFiles::trees).map(|tree| godwit_disk::measure_tree(tree).bytes).sum())
+            Ok(files.iter().flat_map(ContainerFiles::trees).map(|tree| godwit_os::disk::measure_tree(tree).bytes).sum())
         };
         let bytes: u64 = blocking(measure).await?;
         let (needed, free) =

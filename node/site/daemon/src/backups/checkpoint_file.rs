@@ -15,7 +15,7 @@ use godwit_config::storage::layout::{HANDOFFS, UPLOADS};
 use godwit_containers::Deployed;
 use godwit_containers::migration::saved::{Saver, Unpacked};
 use godwit_containers::traits::{LifecycleOps, ProtectionOps};
-use godwit_deadline::scaled;
+use godwit_os::deadline::scaled;
 use godwit_pack::{Sender, Store};
 use godwit_protocol::ContainerId;
 use godwit_protocol::container::Kind as ContainerKind;

@@ -211,7 +211,7 @@ impl Backups {
         progress: Progress<'_>,
     ) -> Result<(BackupView, u64), Stopped> {
         let (restic, measured) = (Restic::new(self, store)?, files.to_owned());
-        backup.size_bytes = blocking(move || Ok(godwit_disk::measure_tree(&measured).bytes)).await?;
+        backup.size_bytes = blocking(move || Ok(godwit_os::disk::measure_tree(&measured).bytes)).await?;
         (backup.store, backup.site_name) = (store.name.clone(), self.context.name_of(&self.context.me));
         let (tags, was_clean) =
             (tags(&backup, &self.mesh_tag(), schedule) + more_tags, std::mem::take(&mut writer.is_clean));
@@ -282,7 +282,7 @@ fn export(
     }
     checkpoint.export_rest(&files.join(STATE)).map_err(local)?;
     let manifest = Manifest { surroundings, ..Manifest::new(containers) };
-    manifest.write(files).and_then(|()| godwit_disk::remove_tree(pack)).map_err(local)?;
+    manifest.write(files).and_then(|()| godwit_os::disk::remove_tree(pack)).map_err(local)?;
     Ok((manifest, checkpoint.is_resumable(), checkpoint.data_digest(), gaps))
 }
 

@@ -98,7 +98,7 @@ pub(super) async fn restore(restic: &Restic<'_>, id: &str, directory: &Path) -> 
         // The lock was that of a running prune.
         Err(failure) if refusal == Cause::Locked && failure.cause == Cause::Other => {
             let directory = directory.to_owned();
-            let empty = move || godwit_disk::remove_tree(&directory).and_then(|()| Scratch::create(&directory));
+            let empty = move || godwit_os::disk::remove_tree(&directory).and_then(|()| Scratch::create(&directory));
             blocking(move || empty().map_err(local)).await.map_err(|_| failure)?;
             restic.locking(&arguments, LONG_WAIT).await
         }

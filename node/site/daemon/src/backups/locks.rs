@@ -10,8 +10,8 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use godwit_api::error::{ApiProblem, Kind};
-use godwit_deadline::program::within;
-use godwit_deadline::scaled;
+use godwit_os::deadline::program::within;
+use godwit_os::deadline::scaled;
 use serde::Deserialize;
 use tokio::process::Command;
 use tracing::{info, warn};

@@ -108,8 +108,8 @@ impl Manifest {
 
     /// Writes the manifest into the directory of a backup's files. Blocks.
     pub fn write(&self, files: &Path) -> io::Result<()> {
-        let private = godwit_file::WriteOptions::DURABLE.mode(0o600);
-        godwit_file::write(&files.join(MANIFEST), serde_json::to_vec_pretty(self)?, private)
+        let private = godwit_os::file::WriteOptions::DURABLE.mode(0o600);
+        godwit_os::file::write(&files.join(MANIFEST), serde_json::to_vec_pretty(self)?, private)
     }
 
     pub fn parse(json: &str) -> Result<Self, ApiProblem> {

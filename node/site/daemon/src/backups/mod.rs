@@ -182,7 +182,7 @@ impl Scratch {
 impl Drop for Scratch {
     fn drop(&mut self) {
         let path = std::mem::take(&mut self.0);
-        tokio::task::spawn_blocking(|| godwit_disk::remove_tree(path));
+        tokio::task::spawn_blocking(|| godwit_os::disk::remove_tree(path));
     }
 }
 

@@ -15,8 +15,8 @@ use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::view::BackupStore;
 use godwit_config::storage::layout::{BACKUP_CACHE, UPLOADS};
 use godwit_containers::disk::free_bytes;
-use godwit_deadline::scaled;
-use godwit_file::WriteOptions;
+use godwit_os::deadline::scaled;
+use godwit_os::file::WriteOptions;
 use nix::sched::{CloneFlags, unshare};
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::{Pid, sethostname};
@@ -161,7 +161,7 @@ const FILES_PREFIX: &str = "restic-";
 pub(super) fn remove_stale_keys(run_dir: &Path) {
     for entry in fs::read_dir(run_dir).into_iter().flatten().flatten() {
         if entry.file_name().to_string_lossy().starts_with(FILES_PREFIX)
-            && let Err(error) = godwit_disk::remove_tree(entry.path())
+            && let Err(error) = godwit_os::disk::remove_tree(entry.path())
         {
             tracing::warn!(path = %entry.path().display(), %error, "cannot remove a store's keys");
         }
@@ -190,7 +190,7 @@ impl<'a> Restic<'a> {
         let (files, mut options) = (files.map_err(local)?, Vec::new());
         let put = |name: &str, content: &str| {
             let path = files.path().join(name);
-            let written = godwit_file::write(&path, format!("{content}\n"), WriteOptions::DURABLE.mode(0o600));
+            let written = godwit_os::file::write(&path, format!("{content}\n"), WriteOptions::DURABLE.mode(0o600));
             written.map(|()| path.display().to_string()).map_err(local)
         };
         if let Some(certificate) = &store.certificate {

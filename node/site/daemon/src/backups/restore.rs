@@ -91,7 +91,8 @@ impl Commands {
         let files = self.backups.download(&plan.found, progress).await?;
         let (directory, manifest) = (files.0.clone(), plan.manifest.clone());
         let (saved, size) =
-            blocking(move || Ok((open(&directory, &manifest)?, godwit_disk::measure_tree(&directory).bytes))).await?;
+            blocking(move || Ok((open(&directory, &manifest)?, godwit_os::disk::measure_tree(&directory).bytes)))
+                .await?;
         let _images = self.context.runtime.image_book.hold_arrivals();
         for member in &plan.manifest.containers {
             self.backups.load_image(member, &files.0).await?;

@@ -18,8 +18,8 @@ use godwit_api::operation::{BackupBook, BackupRecord, Operation, Target};
 use godwit_config::storage::json;
 use godwit_config::storage::layout::BACKUP_BOOK;
 use godwit_config::storage::rebuild::create_aside;
-use godwit_file::WriteOptions;
 use godwit_options::clock::now;
+use godwit_os::file::WriteOptions;
 use godwit_protocol::record::trust::KeyReplacement;
 use godwit_protocol::{ContainerId, Millis, OperatorId, SiteId};
 use serde::{Deserialize, Serialize};
@@ -106,7 +106,7 @@ impl Backups {
         self.changed.send_replace(());
         let (path, stored) = (file.path.clone(), Stored { operator: file.operator, book });
         let write = move || {
-            godwit_file::write(&path, serde_json::to_vec(&stored)?, WriteOptions::DURABLE.mode(0o600).concurrent())
+            godwit_os::file::write(&path, serde_json::to_vec(&stored)?, WriteOptions::DURABLE.mode(0o600).concurrent())
         };
         blocking(move || write().map_err(unsaved)).await
     }

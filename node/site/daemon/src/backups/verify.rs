@@ -14,9 +14,9 @@ use godwit_api::operation::revision::TrialOptions;
 use godwit_api::view::{Deploy, RestoreBackup, RestoredBackup, RestoredContainer};
 use godwit_config::storage::layout::SCRATCH_COPIES;
 use godwit_containers::traits::LifecycleOps;
-use godwit_file::WriteOptions;
 use godwit_ledger::state::State;
 use godwit_options::{NetworkAttachment, NetworkOptions, Restart, build, capability_bits};
+use godwit_os::file::WriteOptions;
 use godwit_protocol::Millis;
 use godwit_protocol::bounded::Text;
 use godwit_protocol::operator::TenantName;
@@ -90,7 +90,7 @@ impl Commands {
         let (_in_use, directory) = (InUse(&self.backups.verifying, name), self.scratch_copies());
         let (file, tenant) = (directory.join(name), tenant.unwrap_or_default().to_string());
         let note = move || {
-            fs::create_dir_all(directory).and_then(|()| godwit_file::write(&file, tenant, WriteOptions::DURABLE))
+            fs::create_dir_all(directory).and_then(|()| godwit_os::file::write(&file, tenant, WriteOptions::DURABLE))
         };
         blocking(move || note().map_err(unsaved)).await?;
         let judged = async {

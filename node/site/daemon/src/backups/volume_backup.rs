@@ -108,5 +108,5 @@ fn extract(pack: &Path, name: &str, to: PathBuf) -> Result<(), ApiProblem> {
     let user = members.iter().find_map(|one| Some((one, one.spec.deploy.options.named_volumes.get(name)?)));
     let (member, at) = user.ok_or_else(|| not_kept(name))?;
     member.export_volume(at, to).map_err(local)?;
-    godwit_disk::remove_tree(pack).map_err(local)
+    godwit_os::disk::remove_tree(pack).map_err(local)
 }

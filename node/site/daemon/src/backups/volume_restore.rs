@@ -11,8 +11,8 @@ use godwit_api::error::ApiProblem;
 use godwit_api::view::{RestoreBackup, RestoredBackup, RestoredContainer};
 use godwit_containers::copy::volume::aside_name;
 use godwit_containers::traits::StateOps;
-use godwit_deadline::scaled;
 use godwit_ledger::state::State;
+use godwit_os::deadline::scaled;
 use godwit_protocol::ContainerId;
 use godwit_protocol::cluster::PodHome;
 use godwit_protocol::fleet::Slot;
@@ -47,7 +47,7 @@ impl Commands {
         let files = self.backups.download(&plan.found, progress).await?;
         plan.manifest.check_trees(&files.0)?;
         let directory = files.0.join(VOLUMES);
-        let size = blocking(move || Ok(godwit_disk::measure_tree(&directory).bytes)).await?;
+        let size = blocking(move || Ok(godwit_os::disk::measure_tree(&directory).bytes)).await?;
         let state = self.context.ledger.borrow().clone();
         let slot = volumes.slot(&state).map(|(fleet, slot)| (fleet.id, slot.clone()));
         let _images = self.context.runtime.image_book.hold_arrivals();

@@ -11,7 +11,7 @@ use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::operation::{Operation, Target};
 use godwit_api::view::{Enroll, Enrolled, MeshView, OutdatedVehicle, Updated};
 use godwit_daemon_routing::address;
-use godwit_deadline::scaled;
+use godwit_os::deadline::scaled;
 use godwit_protocol::attributes::Attributes;
 use godwit_protocol::bounded::List;
 use godwit_protocol::constraints::Label;

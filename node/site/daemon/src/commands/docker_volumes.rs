@@ -16,8 +16,8 @@ use godwit_containers::config::EngineKind;
 use godwit_containers::copy::FileTree;
 use godwit_containers::copy::archive::{self, Recipient};
 use godwit_containers::engine::docker::NamedVolume;
-use godwit_file::WriteOptions;
 use godwit_options::{is_path_volume, is_volume_name};
+use godwit_os::file::WriteOptions;
 use godwit_protocol::SiteId;
 use tokio::sync::mpsc;
 
@@ -121,7 +121,7 @@ impl Commands {
 
     fn mark_copied(&self, name: &str) -> io::Result<()> {
         std::fs::create_dir_all(self.copied_markers())?;
-        godwit_file::write(&self.copied_markers().join(name), "", WriteOptions::DURABLE)
+        godwit_os::file::write(&self.copied_markers().join(name), "", WriteOptions::DURABLE)
     }
 }
 
@@ -152,7 +152,7 @@ struct ArchiveWriter {
 
 impl ArchiveWriter {
     fn pack(self, directory: &Path) -> io::Result<()> {
-        let total = godwit_disk::measure_tree(directory).bytes;
+        let total = godwit_os::disk::measure_tree(directory).bytes;
         let mut output = BufWriter::with_capacity(CHUNK, Self { total, ..self });
         for path in archive::pack_entries(&FileTree::local(directory, None)?, &mut output, Recipient::Import)? {
             output.get_ref().report(ExecOutput::Stderr { data: Base64(path.display().to_string().into_bytes()) })?;

@@ -14,7 +14,7 @@ use godwit_api::view::{Base64, Exec, ExecInput, ExecOutput};
 use godwit_containers::ErrorKind;
 use godwit_containers::exec::{ExecSession, ExecSpec, Terminal};
 use godwit_containers::traits::ContainerRuntime;
-use godwit_deadline::scaled;
+use godwit_os::deadline::scaled;
 use godwit_protocol::ContainerId;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::unix::pipe;

@@ -8,7 +8,7 @@ use godwit_api::caller::Caller;
 use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::operation::{ImageAction, ImageSites, Operation, Target};
 use godwit_api::view::{ImageSiteFailure, SiteImages, StoredImageList};
-use godwit_deadline::scaled;
+use godwit_os::deadline::scaled;
 use godwit_protocol::SiteId;
 use godwit_protocol::bounded::Text;
 use tokio::time::timeout;

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-use godwit_disk::{DiskUsage, Project};
+use godwit_os::disk::{DiskUsage, Project};
 use godwit_protocol::operator::{Home, Realm};
 use godwit_protocol::{ContainerId, Hash, ImageId};
 use serde::{Deserialize, Serialize};

@@ -11,7 +11,7 @@ use godwit_api::view::ImageView;
 use godwit_containers::containers::DiskOps;
 use godwit_containers::traits::{ImageOps, LifecycleOps, ProtectionOps};
 use godwit_containers::{Error, NamedImage};
-use godwit_disk::free_space;
+use godwit_os::disk::free_space;
 use godwit_protocol::ImageId;
 use tokio::sync::OwnedMutexGuard;
 use tracing::{info, warn};

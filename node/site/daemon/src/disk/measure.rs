@@ -9,7 +9,7 @@ use godwit_config::storage::layout::{ENGINE, STANDBY};
 use godwit_config::storage::markers::Markers;
 use godwit_containers::containers::{ContainerFiles, DiskOps, ProcessTable, kept_volumes_dir};
 use godwit_containers::traits::ProtectionOps;
-use godwit_disk::{DiskUsage, free_space, measure_tree};
+use godwit_os::disk::{DiskUsage, free_space, measure_tree};
 use godwit_protocol::ContainerId;
 use tracing::debug;
 

@@ -32,8 +32,8 @@ use godwit_config::storage::json;
 use godwit_config::storage::layout::DISK_ACCOUNTS;
 use godwit_containers::lazy::LazyRuntime;
 use godwit_containers::migration::warm::WarmStore;
-use godwit_disk::{DiskUsage, Project, Reserve};
 use godwit_ledger::state::State;
+use godwit_os::disk::{DiskUsage, Project, Reserve};
 use godwit_protocol::operator::Home;
 use godwit_protocol::{ContainerId, SiteId};
 use godwit_space::SetAside;
@@ -71,7 +71,7 @@ pub struct DiskParts {
     pub keepers: Keepers,
     pub inherited: Inherited,
     pub reserve: Reserve,
-    pub retention: Arc<godwit_retention::Retention>,
+    pub retention: Arc<godwit_space::retention::Retention>,
     /// Whether a home counts as one of this site's operator; none while the site starts or stops.
     pub is_own: Box<OperatorTest>,
 }

@@ -11,8 +11,8 @@ use godwit_api::view::Problem;
 use godwit_config::Config;
 use godwit_config::storage::layout::RESERVE;
 use godwit_containers::containers::{ContainerFiles, ProcessTable};
-use godwit_deadline::scaled;
-use godwit_disk::Reserve;
+use godwit_os::deadline::scaled;
+use godwit_os::disk::Reserve;
 use tracing::warn;
 
 use super::account::fastest_growing;

@@ -8,8 +8,8 @@ use godwit_config::storage::layout::BACKUP_CACHE;
 use godwit_containers::engine::docker::image_copy_bytes;
 use godwit_containers::image::book::Room;
 use godwit_containers::traits::ProtectionOps;
-use godwit_deadline::scaled;
 use godwit_options::build;
+use godwit_os::deadline::scaled;
 use godwit_space::{EngineFiles, space_of};
 
 use super::DiskKeeper;

@@ -11,7 +11,7 @@ use godwit_containers::containers::ContainerFiles;
 use godwit_containers::migration::process::Init;
 use godwit_containers::traits::StateOps;
 use godwit_containers::{Error, ErrorKind, State};
-use godwit_deadline::scaled;
+use godwit_os::deadline::scaled;
 use godwit_protocol::ContainerId;
 use tracing::warn;
 

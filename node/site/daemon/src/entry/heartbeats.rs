@@ -8,7 +8,7 @@ use std::time::Duration;
 use godwit_api::caller::Caller;
 use godwit_api::operation::{FleetQuestion, Operation, Target};
 use godwit_daemon_routing::balancing::Balancing;
-use godwit_deadline::scaled;
+use godwit_os::deadline::scaled;
 use godwit_protocol::SiteId;
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;

@@ -9,9 +9,9 @@
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use godwit_deadline::scaled;
 use godwit_ledger::failover::Input;
 use godwit_net::NetEvent;
+use godwit_os::deadline::scaled;
 use godwit_protocol::Millis;
 use godwit_protocol::handoff::direct::DirectMessage;
 use tokio::sync::mpsc;

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use godwit_deadline::scaled;
+use godwit_os::deadline::scaled;
 use tokio::sync::Semaphore;
 use tokio_util::task::AbortOnDropHandle;
 

@@ -10,8 +10,8 @@ use std::{fs, io};
 
 use godwit_config::storage::json;
 use godwit_config::storage::layout::{BEGUN, UNFENCED};
-use godwit_deadline::scaled;
 use godwit_ledger::failover::{CopyOrder, Effect, Exemptions};
+use godwit_os::deadline::scaled;
 use godwit_protocol::{ContainerId, Epoch};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};

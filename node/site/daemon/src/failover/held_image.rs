@@ -35,7 +35,7 @@ fn images_in(store: &Path) -> impl Iterator<Item = PathBuf> + use<> {
 /// Removes a store's images of former members and revisions. One that stays is removed with the store.
 pub(super) fn keep_only(store: &Path, images: &[HeldImage]) {
     for former in images_in(store).filter(|path| images.iter().all(|held| held.directory() != *path)) {
-        let _ = godwit_disk::remove_tree(former);
+        let _ = godwit_os::disk::remove_tree(former);
     }
 }
 
@@ -70,7 +70,7 @@ impl HeldImage {
     pub fn stage(&self) -> io::Result<TempDir> {
         DirBuilder::new().recursive(true).mode(0o700).create(&self.store)?;
         for left in entries(&self.store).filter(|entry| entry.file_name().to_string_lossy().starts_with(STAGING)) {
-            let _ = godwit_disk::remove_tree(left.path());
+            let _ = godwit_os::disk::remove_tree(left.path());
         }
         tempfile::Builder::new().prefix(STAGING).tempdir_in(&self.store)
     }
@@ -98,7 +98,7 @@ impl HeldImage {
             File::open(file.path())?.sync_all()?;
         }
         File::open(staged.path())?.sync_all()?;
-        match godwit_disk::remove_tree(self.directory()) {
+        match godwit_os::disk::remove_tree(self.directory()) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => fs::rename(staged.path(), self.directory())?,
         }
@@ -142,7 +142,7 @@ mod tests {
         second.commit(staged).unwrap();
         let links = || fs::metadata(second.directory().join(layer())).unwrap().nlink();
         assert_eq!((links(), second.bytes()), (3, first.bytes()));
-        [first, related].iter().for_each(|held| godwit_disk::remove_tree(&held.store).unwrap());
+        [first, related].iter().for_each(|held| godwit_os::disk::remove_tree(&held.store).unwrap());
         assert!(second.is_held() && links() == 1);
         assert_eq!(entries(&second.store).count(), 1);
         let revised = export(second.store.clone(), "revised");

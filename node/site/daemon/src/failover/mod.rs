@@ -39,12 +39,12 @@ use godwit_config::storage::damage;
 use godwit_config::storage::layout::{ACTIVATED, LONGEST_LEASE, STANDBY, VERDICTS};
 use godwit_config::storage::markers::Markers;
 use godwit_containers::traits::ProtectionOps;
-use godwit_file::WriteOptions;
 use godwit_ledger::block::Height;
 use godwit_ledger::failover::{Effect, Exemptions, Failover, Input, Lease, Now, Stored};
 use godwit_oci::fence;
 use godwit_options::clock::now;
 use godwit_options::error::chain;
+use godwit_os::file::WriteOptions;
 use godwit_protocol::handoff::direct::DirectMessage;
 use godwit_protocol::record::failover::FailoverChange;
 use godwit_protocol::{ContainerId, Epoch, Message, Millis, SiteId, Time, decode, encode};
@@ -282,7 +282,8 @@ impl FailoverHost {
             match effect {
                 Effect::KeepLongestLease(duration) => {
                     let path = core.context.config.data_dir.join(LONGEST_LEASE);
-                    godwit_file::write(&path, duration.0.to_string(), WriteOptions::DURABLE).map_err(Fatal::Lease)?;
+                    godwit_os::file::write(&path, duration.0.to_string(), WriteOptions::DURABLE)
+                        .map_err(Fatal::Lease)?;
                 }
                 Effect::Send(to, message) if to == core.context.me => {
                     core.enqueue_failover(Input::Message(to, message))

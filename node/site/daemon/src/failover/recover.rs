@@ -18,11 +18,11 @@ use godwit_containers::migration::saved::Unpacked;
 use godwit_containers::traits::ProtectionOps;
 use godwit_containers::traits::{LifecycleOps, MigrationOps, StateOps};
 use godwit_containers::{Error, ErrorKind, Spec, State};
-use godwit_file::WriteOptions;
 use godwit_ledger::failover::{Input, RecoveryOrder, RecoveryResult, yields_after_reboot};
 use godwit_options::JobSchedule;
 use godwit_options::clock::now;
 use godwit_options::error::chain;
+use godwit_os::file::WriteOptions;
 use godwit_protocol::bounded::Text;
 use godwit_protocol::record::recovery::RecoveryOutcome;
 use godwit_protocol::{Address, ContainerId, RecordId};
@@ -79,7 +79,7 @@ struct Allowed {
 /// Replaces a file atomically and syncs it. Missing parent directories are created with mode 0700.
 pub(super) fn write_private(path: &Path, content: &[u8]) -> io::Result<()> {
     path.parent().map_or(Ok(()), |directory| DirBuilder::new().recursive(true).mode(0o700).create(directory))?;
-    godwit_file::write(path, content, WriteOptions::DURABLE.mode(0o600))
+    godwit_os::file::write(path, content, WriteOptions::DURABLE.mode(0o600))
 }
 
 impl FailoverHost {

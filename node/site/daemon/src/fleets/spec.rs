@@ -11,8 +11,8 @@ use std::time::Duration;
 use godwit_api::error::ApiProblem;
 use godwit_api::view::Deploy;
 use godwit_config::storage::layout::FLEETS;
-use godwit_file::WriteOptions;
 use godwit_ledger::state::State;
+use godwit_os::file::WriteOptions;
 use godwit_protocol::bounded::Text;
 use godwit_protocol::fleet::Slot;
 use godwit_protocol::{FleetId, Hash, ImageId, Millis};
@@ -126,7 +126,7 @@ fn variant_name(fleet: FleetId, image: ImageId) -> String {
 async fn put(dir: PathBuf, name: String, text: String) -> Result<(), ApiProblem> {
     let write = move || {
         DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
-        godwit_file::write(&dir.join(name), text, WriteOptions::DURABLE.mode(0o600).concurrent())
+        godwit_os::file::write(&dir.join(name), text, WriteOptions::DURABLE.mode(0o600).concurrent())
     };
     tokio::task::spawn_blocking(write).await.map_err(|_| stopping())?.map_err(unsaved)
 }

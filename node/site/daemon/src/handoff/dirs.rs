@@ -52,7 +52,7 @@ impl HandoffDirs {
         for entry in [&self.disk, &self.memory].into_iter().flat_map(fs::read_dir).flatten().flatten() {
             let offer: Option<OfferId> = entry.file_name().to_str().and_then(|name| name.parse().ok());
             if offer.is_some_and(|offer| !open.contains(&offer))
-                && let Err(error) = godwit_disk::remove_tree(entry.path())
+                && let Err(error) = godwit_os::disk::remove_tree(entry.path())
             {
                 warn!(folder = %entry.path().display(), %error, "cannot remove a handoff's directory");
             }

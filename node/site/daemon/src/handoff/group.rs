@@ -12,7 +12,7 @@ use godwit_chunks::Part;
 use godwit_containers::containers::FilePlan;
 use godwit_containers::traits::{GroupStep, MemberPaths};
 use godwit_containers::{Frozen, Spec};
-use godwit_file::WriteOptions;
+use godwit_os::file::WriteOptions;
 use godwit_protocol::container::Mode;
 use godwit_protocol::handoff::Outcome;
 use godwit_protocol::{Bytes, ContainerId, Hash, ImageId, Millis, OfferId, SiteId};
@@ -124,7 +124,7 @@ impl<'a> GroupTask<'a> {
     async fn store_members(&self) -> Result<(), Failure> {
         make(&self.context.disk(self.offer, "")).await?;
         let (path, json) = (self.context.disk(self.offer, MEMBERS), serde_json::json!(self.containers()).to_string());
-        godwit_file::write(&path, json, WriteOptions::DURABLE).map_err(|source| Failure::Io {
+        godwit_os::file::write(&path, json, WriteOptions::DURABLE).map_err(|source| Failure::Io {
             what: "write",
             path,
             source,

@@ -167,7 +167,7 @@ impl Images {
         left.sort();
         left.truncate(left.len().saturating_sub(keep));
         // A directory that cannot be removed is tried again at the next call.
-        left.iter().filter(|(_, path)| godwit_disk::remove_tree(path).is_ok()).count() > 0
+        left.iter().filter(|(_, path)| godwit_os::disk::remove_tree(path).is_ok()).count() > 0
     }
 }
 

@@ -48,7 +48,7 @@ impl LayerCache {
     /// # Errors
     /// Fails if the directory cannot be emptied or created.
     pub fn open(dir: PathBuf) -> io::Result<Self> {
-        match godwit_disk::remove_tree(&dir) {
+        match godwit_os::disk::remove_tree(&dir) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => fs::create_dir_all(&dir)?,
         }

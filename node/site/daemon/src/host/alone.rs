@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use godwit_config::storage::lost_journal;
-use godwit_deadline::scaled;
 use godwit_options::clock::now;
+use godwit_os::deadline::scaled;
 use godwit_protocol::ContainerId;
 use godwit_protocol::effect::Effect;
 use godwit_protocol::handoff::JournalEntry;

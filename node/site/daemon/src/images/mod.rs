@@ -27,7 +27,7 @@ use godwit_containers::image::book::Room;
 use godwit_containers::image::plain;
 use godwit_containers::image::repack::repack;
 use godwit_containers::traits::ImageOps;
-use godwit_deadline::scaled;
+use godwit_os::deadline::scaled;
 use names::{checked_name, prefix};
 pub(super) use names::{is_tenants_own, restored_name};
 pub(super) use stored::StoredImages;
@@ -77,7 +77,7 @@ struct Spool {
 impl NamedImages {
     /// Empties or creates the directory for uploads.
     pub fn open(runtime: Arc<dyn ImageOps>, directory: PathBuf, limit: u64) -> io::Result<Self> {
-        match godwit_disk::remove_tree(&directory) {
+        match godwit_os::disk::remove_tree(&directory) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => DirBuilder::new().mode(0o700).create(&directory)?,
         }

@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 
 use godwit_api::error::{ApiProblem, Kind};
 use godwit_containers::network::lan::Segment;
-use godwit_deadline::scaled;
 use godwit_ledger::state::State;
+use godwit_os::deadline::scaled;
 use godwit_protocol::SiteId;
 use godwit_protocol::constraints::MAX_LABELS;
 use godwit_protocol::lan::{LAN_LABEL, LAN_RULES, LanId};

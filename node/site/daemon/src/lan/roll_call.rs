@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use godwit_containers::network::lan::{Broadcasts, Segment};
-use godwit_deadline::scaled;
+use godwit_os::deadline::scaled;
 use godwit_protocol::bounded::Text;
 use godwit_protocol::{MeshId, Signable, Signed, SiteId, decode, encode};
 use serde::{Deserialize, Serialize};

@@ -298,7 +298,7 @@ mod tests {
         };
         assert!(!is_noticed(), "a first start");
         assert!(!is_noticed(), "a restart of godwit");
-        godwit_disk::remove_tree(&run).unwrap();
+        godwit_os::disk::remove_tree(&run).unwrap();
         assert!(is_noticed());
         assert!(is_noticed(), "forgotten by a restart of godwit before the engine has answered");
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use godwit_api::view::EndCause;
 use godwit_config::storage::markers::Markers;
-use godwit_file::WriteOptions;
+use godwit_os::file::WriteOptions;
 use godwit_protocol::{ContainerId, Epoch, Millis, Time};
 use serde::{Deserialize, Serialize};
 
@@ -128,7 +128,7 @@ impl EndingBook {
     fn store(&mut self, container: ContainerId, stored: StoredEnding) {
         if self.last.insert(container, stored) != Some(stored) {
             let path = self.files.0.join(container.to_string());
-            let write = |()| godwit_file::write(&path, serde_json::to_vec(&stored)?, WriteOptions::DURABLE);
+            let write = |()| godwit_os::file::write(&path, serde_json::to_vec(&stored)?, WriteOptions::DURABLE);
             if let Err(error) = std::fs::create_dir_all(&self.files.0).and_then(write) {
                 tracing::warn!(%container, %error, "cannot store why a container has ended");
                 // The earlier content could keep a container down that runs.

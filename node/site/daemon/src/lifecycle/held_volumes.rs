@@ -12,8 +12,8 @@ use godwit_api::error::{ApiProblem, Kind};
 use godwit_config::storage::layout::ENGINE;
 use godwit_containers::containers::{UpdateJournal, UpdateOps};
 use godwit_containers::{Deploy, Error, ErrorKind};
-use godwit_deadline::scaled;
 use godwit_options::{RunOptions, is_unnamed_of};
+use godwit_os::deadline::scaled;
 use godwit_protocol::{ContainerId, Hash};
 use parking_lot::Mutex;
 

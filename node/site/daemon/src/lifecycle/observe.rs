@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use godwit_containers::State;
 use godwit_containers::traits::{ExitDetails, ExitOrigin, LifecycleOps, StateOps};
-use godwit_deadline::scaled;
+use godwit_os::deadline::scaled;
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::{ContainerId, Epoch, site};
 

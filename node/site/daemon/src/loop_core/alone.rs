@@ -7,11 +7,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use godwit_api::error::{ApiProblem, Kind};
-use godwit_deadline::scaled;
 use godwit_ledger::alone::{Doubt, doubt};
 use godwit_ledger::pending::subject;
 use godwit_ledger::replica::Unfollowed;
 use godwit_options::clock::now;
+use godwit_os::deadline::scaled;
 use godwit_protocol::attributes::Attributes;
 use godwit_protocol::cluster::PodHome;
 use godwit_protocol::fleet::{FleetSlot, Slot};

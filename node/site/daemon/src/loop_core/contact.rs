@@ -5,9 +5,9 @@
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-use godwit_deadline::scaled;
 use godwit_ledger::alone::LISTEN;
 use godwit_ledger::state::State;
+use godwit_os::deadline::scaled;
 use godwit_protocol::SiteId;
 
 /// This site's contact with the other members.

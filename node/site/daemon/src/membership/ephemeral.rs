@@ -8,10 +8,10 @@ use std::time::{Duration, Instant};
 
 use godwit_api::error::ApiProblem;
 use godwit_api::view::{ProposalState, ProposedChange};
-use godwit_deadline::scaled;
 use godwit_ledger::ephemeral::Removal;
 use godwit_ledger::state::State;
 use godwit_options::clock::now;
+use godwit_os::deadline::scaled;
 use godwit_protocol::SiteId;
 use godwit_protocol::record::amendment::MeshChange;
 use godwit_protocol::record::membership::Change;

@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 
 use godwit_api::error::ApiProblem;
 use godwit_api::view::ProposedChange;
-use godwit_deadline::scaled;
 use godwit_ledger::seats::{Seats, Sighting};
 use godwit_options::clock::{self, now};
+use godwit_os::deadline::scaled;
 use godwit_protocol::attributes::Attributes;
 use godwit_protocol::record::amendment::MeshChange;
 use godwit_protocol::record::membership::{Change, Role};

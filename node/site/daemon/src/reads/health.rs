@@ -264,7 +264,7 @@ impl Snapshot {
             problems.extend(self.uncommitted_arrivals(states));
         }
         let stalled = now().since(self.observed.at);
-        if stalled.0 > HANGS.0 * u64::from(godwit_deadline::scale()) {
+        if stalled.0 > HANGS.0 * u64::from(godwit_os::deadline::scale()) {
             let remedy = Some("check the data directory's disk and the machine's load".to_owned());
             problems
                 .push(Problem { problem: format!("the event loop has not run for {} s", stalled.0 / 1000), remedy });

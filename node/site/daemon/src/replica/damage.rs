@@ -5,11 +5,11 @@ use std::path::{Path, PathBuf};
 
 use godwit_config::storage::layout::LEDGER;
 use godwit_config::storage::{damage, rebuild};
-use godwit_file::Watermark;
 use godwit_ledger::block::Height;
 use godwit_ledger::store::{Store, StoreError};
 use godwit_options::clock::now;
 use godwit_options::error::chain;
+use godwit_os::file::Watermark;
 use tracing::warn;
 
 use super::{Error, Ledger};

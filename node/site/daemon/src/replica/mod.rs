@@ -40,7 +40,7 @@ use godwit_protocol::record::evidence::Evidence;
 use godwit_protocol::record::membership::Role;
 use godwit_protocol::record::register::Register;
 use godwit_protocol::{ClientId, ContainerId, Malformed, Millis, RecordId, SiteId, Time};
-use godwit_retention::Retention;
+use godwit_space::retention::Retention;
 use libp2p::Multiaddr;
 use libp2p::multiaddr::Protocol;
 pub use provisional::{Clash, Outcome, Provisional};
@@ -82,7 +82,7 @@ pub enum Error {
     #[error("store the pending changes")]
     Pending(#[source] std::io::Error),
     #[error("set this archive's blocks aside before it takes a snapshot")]
-    Archive(#[source] godwit_retention::Error),
+    Archive(#[source] godwit_space::retention::Error),
     #[error("encode a ledger message")]
     Encode(#[from] Malformed),
 }
@@ -212,7 +212,7 @@ impl Ledger {
         if !self.replica.verifies_all()
             && let Some(path) = &self.unverified
         {
-            match godwit_file::write(path, b"", godwit_file::WriteOptions::DURABLE) {
+            match godwit_os::file::write(path, b"", godwit_os::file::WriteOptions::DURABLE) {
                 Ok(()) => self.unverified = None,
                 Err(error) => warn!(%error, "cannot write {}", path.display()),
             }

@@ -17,7 +17,7 @@ use godwit_api::connections::Connection;
 use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::serve::accept;
 use godwit_api::view::{Assign, AssignmentView};
-use godwit_deadline::scaled;
+use godwit_os::deadline::scaled;
 use godwit_protocol::policy::facts::SiteClass;
 use godwit_protocol::profile::ProfileName;
 use godwit_protocol::{Bytes, MilliCpu, Millis, PerMille};

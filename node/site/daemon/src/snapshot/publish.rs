@@ -9,7 +9,7 @@ use godwit_ledger::store::Archive;
 use godwit_options::clock::now;
 use godwit_protocol::version::BoundedHistory;
 use godwit_protocol::{ContainerId, Millis, SiteId};
-use godwit_retention::Heard;
+use godwit_space::retention::Heard;
 use tokio::sync::watch;
 
 use super::{Observed, Peer, Resources, Snapshot};

@@ -5,8 +5,8 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use godwit_deadline::scaled;
 use godwit_net::{Endpoint, OpenError, PeerStream, Protocol, Refusal, greet};
+use godwit_os::deadline::scaled;
 use godwit_protocol::bounded::List;
 use godwit_protocol::{SiteId, decode, encode};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

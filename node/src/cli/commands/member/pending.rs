@@ -2,7 +2,7 @@
 
 use godwit_api::error::Kind;
 use godwit_api::view::{ProposalState, ProposalView, SiteView, StatusView};
-use godwit_deadline::scaled;
+use godwit_os::deadline::scaled;
 use godwit_project::client::ApiClient;
 use godwit_project::terminal::error::{ApiError, CliError};
 use godwit_project::terminal::input;

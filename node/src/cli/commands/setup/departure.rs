@@ -6,7 +6,7 @@ use godwit_api::view::StatusView;
 use godwit_config::Config;
 use godwit_config::storage::layout::LEFT;
 use godwit_config::storage::operator;
-use godwit_file::WriteOptions;
+use godwit_os::file::WriteOptions;
 use godwit_project::client::ApiClient;
 use godwit_project::terminal::error::CliError;
 use godwit_project::terminal::output::Out;
@@ -16,7 +16,7 @@ use super::files::SiteFiles;
 /// A failure is only a warning, because the site has left all the same.
 pub(super) fn record(config: &Config, out: Out) {
     let path = config.data_dir.join(LEFT);
-    if let Err(error) = godwit_file::write(&path, String::new(), WriteOptions::DURABLE) {
+    if let Err(error) = godwit_os::file::write(&path, String::new(), WriteOptions::DURABLE) {
         out.remark(&format!("warning: cannot write {}: {error}", path.display()));
     }
 }

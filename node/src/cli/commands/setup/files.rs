@@ -6,7 +6,7 @@ use ed25519_dalek::SigningKey;
 use godwit_config::storage::{key, operator};
 use godwit_config::{Config, DEFAULT_FILE, example};
 use godwit_containers::engine::kubernetes::containerd;
-use godwit_file::WriteOptions;
+use godwit_os::file::WriteOptions;
 use godwit_project::terminal::error::CliError;
 use godwit_project::terminal::output::Out;
 use godwit_protocol::record::membership::{Member, Role};
@@ -128,7 +128,8 @@ fn write(file: &Path, settings: &[(&str, String)]) -> Result<bool, CliError> {
     founding::check_text(&text)?;
     let dir = file.parent().unwrap_or(Path::new("/"));
     std::fs::create_dir_all(dir).map_err(CliError::file("create", dir))?;
-    godwit_file::write(file, text, WriteOptions::DURABLE).map_err(CliError::file("write the configuration", file))?;
+    godwit_os::file::write(file, text, WriteOptions::DURABLE)
+        .map_err(CliError::file("write the configuration", file))?;
     Ok(true)
 }
 

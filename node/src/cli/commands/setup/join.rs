@@ -10,10 +10,10 @@ use godwit_config::storage::{genesis, json, operator, recoveries};
 use godwit_daemon::membership_wire::{
     ADMISSION_MAX, ALREADY_MEMBER, Admission, Application, Invitation, Token, Welcome, ask,
 };
-use godwit_deadline::scaled;
 use godwit_net::invited::{CallError, call};
 use godwit_options::clock::now;
 use godwit_options::error::chain;
+use godwit_os::deadline::scaled;
 use godwit_project::terminal::error::{ApiError, CliError};
 use godwit_project::terminal::input;
 use godwit_project::terminal::output::Out;

@@ -18,7 +18,7 @@ use godwit_api::caller::UserRole;
 use godwit_api::view::{AuthView, MachinesView, NewUserInvitation, Rights, SiteView, StatusView};
 use godwit_config::Config;
 use godwit_config::storage::machine::{self, Board};
-use godwit_deadline::scaled;
+use godwit_os::deadline::scaled;
 use godwit_project::client::ApiClient;
 use godwit_project::terminal::error::CliError;
 use godwit_project::terminal::input;

@@ -10,7 +10,7 @@ use std::time::Duration;
 use godwit_config::storage::layout::{DETACHED_LOG, DETACHED_PID};
 use godwit_config::{Config, DEFAULT_FILE};
 use godwit_containers::monitor::platform::said;
-use godwit_deadline::scaled;
+use godwit_os::deadline::scaled;
 use godwit_project::terminal::error::CliError;
 use godwit_project::terminal::output::Out;
 use nix::sys::signal::{Signal, kill};

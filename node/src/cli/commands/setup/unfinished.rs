@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use godwit_config::Config;
 use godwit_config::storage::json;
-use godwit_file::WriteOptions;
+use godwit_os::file::WriteOptions;
 use godwit_project::terminal::error::CliError;
 use godwit_protocol::record::membership::Role;
 use serde::{Deserialize, Serialize};
@@ -41,7 +41,7 @@ pub(super) fn record(config: &Config, latest: &UnfinishedJoin) -> Result<(), Cli
     let mut all = read(config).unwrap_or_default();
     all.retain(|earlier| earlier.token != latest.token);
     all.insert(0, latest.clone());
-    let write = || godwit_file::write(&path(config), serde_json::to_vec(&all)?, WriteOptions::DURABLE.mode(0o600));
+    let write = || godwit_os::file::write(&path(config), serde_json::to_vec(&all)?, WriteOptions::DURABLE.mode(0o600));
     write().map_err(CliError::file("write", path(config)))
 }
 

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::view::ContainerView;
-use godwit_deadline::scaled;
+use godwit_os::deadline::scaled;
 use godwit_project::client::ApiClient;
 use godwit_project::compose::Condition;
 use godwit_project::project::{TIMEOUT, check_condition};

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use godwit_api::view::{ActorView, ContainerView, FleetView, FoundRecord, RevisionView};
-use godwit_deadline::scaled;
+use godwit_os::deadline::scaled;
 use godwit_project::client::{ApiClient, records};
 use godwit_project::terminal::error::ApiError;
 use godwit_project::terminal::output::Out;

@@ -5,7 +5,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
-use godwit_file::WriteOptions;
+use godwit_os::file::WriteOptions;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
@@ -72,7 +72,7 @@ impl LearntWork {
             anyhow::bail!("cannot use {file}: {damage}; remove it to learn anew");
         }
         let json = serde_json::to_vec(&*self.runs.lock())?;
-        godwit_file::write(&self.file, json, WriteOptions::ATOMIC.concurrent())
+        godwit_os::file::write(&self.file, json, WriteOptions::ATOMIC.concurrent())
             .with_context(|| format!("make the directory of {file} writable, or set `work_ms`"))
     }
 }

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::os::fd::{AsFd, OwnedFd};
 use std::time::{Duration, Instant};
 
-use godwit_deadline::scaled;
+use godwit_os::deadline::scaled;
 use libc::{IPPROTO_TCP, c_int};
 use rustix::net::{RecvFlags, SendFlags, SocketFlags, SocketType, socket_with};
 

@@ -74,7 +74,7 @@ async fn files_are_complete_only_when_whole_and_then_outlast_the_checkpoint() {
     fs::write(frozen.join("files-0"), changes).unwrap();
     target.complete_files(&target.engine.found, &frozen).await.unwrap();
 
-    godwit_disk::remove_tree(&frozen).unwrap();
+    godwit_os::disk::remove_tree(&frozen).unwrap();
     target.complete_files(&target.engine.found, &frozen).await.unwrap();
     assert_eq!(target.exit_at_source(container, &frozen), Some(3));
     assert_eq!(fs::read(to.join("d/file")).unwrap(), b"written");

@@ -55,7 +55,7 @@ impl<E: Engine> Containers<E> {
 fn has_write_since(trees: &[SyncRoot], since: Time) -> Result<bool, ErrorKind> {
     let (span_ms, mut is_written) = (i128::from(since.0) + 1..i128::from(now().0), false);
     for SyncRoot { path, .. } in trees {
-        godwit_disk::each_file(path, |_, _, (seconds, nanos)| {
+        godwit_os::disk::each_file(path, |_, _, (seconds, nanos)| {
             is_written |= span_ms.contains(&(seconds * 1_000 + nanos / 1_000_000));
         })
         .map_err(ErrorKind::io("read", path))?;

@@ -74,7 +74,7 @@ impl Processes {
 impl SleepCheckpoint {
     /// Creates it empty.
     pub(super) fn begin(&self) -> Result<(), ErrorKind> {
-        let _ = godwit_disk::remove_tree(&self.0);
+        let _ = godwit_os::disk::remove_tree(&self.0);
         fs::create_dir(&self.0).map_err(ErrorKind::io("create", &self.0))
     }
 
@@ -147,7 +147,7 @@ impl SleepCheckpoint {
 }
 
 pub(super) fn empty(dir: &Path) -> Result<(), ErrorKind> {
-    let remove = |path: &PathBuf| fs::remove_file(path).or_else(|_| godwit_disk::remove_tree(path));
+    let remove = |path: &PathBuf| fs::remove_file(path).or_else(|_| godwit_os::disk::remove_tree(path));
     list_dir(dir)?.iter().try_for_each(remove).map_err(ErrorKind::io("empty", dir))
 }
 
@@ -175,7 +175,7 @@ pub(super) fn fingerprint(trees: &[PathBuf]) -> Result<u64, ErrorKind> {
             let digest = Hash::of(&[format!("{size} {seconds} {nanos} ").as_bytes(), name].concat());
             sum = sum.wrapping_add(if size > 0 { u64::from_le_bytes(digest.0.as_chunks().0[0]) } else { 0 });
         };
-        godwit_disk::each_file(tree, add).map_err(ErrorKind::io("read", tree))?;
+        godwit_os::disk::each_file(tree, add).map_err(ErrorKind::io("read", tree))?;
     }
     Ok(sum)
 }

@@ -241,7 +241,7 @@ impl<E: Engine> Containers<E> {
             }
             Ok(())
         };
-        tokio::time::timeout(godwit_deadline::scaled(QUICK), noticed).await.unwrap_or(Err(ErrorKind::StillRunning))
+        tokio::time::timeout(godwit_os::deadline::scaled(QUICK), noticed).await.unwrap_or(Err(ErrorKind::StillRunning))
     }
 
     pub(super) async fn with_present_files(&self, mut sleep: Sleep) -> Result<Sleep, ErrorKind> {

@@ -113,7 +113,7 @@ impl UpdateJournal {
     pub(super) fn close(&self) -> Result<(), ErrorKind> {
         let forgotten = fs::remove_file(self.0.join(FILE)).and_then(|()| File::open(&self.0)?.sync_all());
         unless_absent(forgotten)
-            .and_then(|()| unless_absent(godwit_disk::remove_tree(&self.0)))
+            .and_then(|()| unless_absent(godwit_os::disk::remove_tree(&self.0)))
             .map_err(ErrorKind::io("remove", &self.0))
     }
 }

@@ -14,7 +14,7 @@ use bollard::query_parameters::{
     StopContainerOptions,
 };
 use bollard::{API_DEFAULT_VERSION, Docker};
-use godwit_deadline::scaled;
+use godwit_os::deadline::scaled;
 
 use super::LABEL_MESH;
 use crate::ErrorKind;

@@ -4,7 +4,7 @@ use std::fs::{self, DirBuilder};
 use std::os::unix::fs::{DirBuilderExt, symlink};
 
 use bollard::models::ContainerCreateBody;
-use godwit_file::WriteOptions;
+use godwit_os::file::WriteOptions;
 use tokio::sync::Mutex;
 
 use super::DockerRuntime;
@@ -62,7 +62,7 @@ impl DockerRuntime {
         {
             let (path, at) = (directory.join(name), format!("/etc/{name}"));
             if !options.host.binds_at(&at) && options.files.iter().all(|file| file.path != at) {
-                godwit_file::write(&path, text, WriteOptions::DURABLE.mode(0o644))
+                godwit_os::file::write(&path, text, WriteOptions::DURABLE.mode(0o644))
                     .map_err(ErrorKind::io("write", &path))?;
                 binds.push(format!("{}:{at}:{access},z", path.display()));
             }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use bollard::models::ContainerSummary;
 use bollard::query_parameters::{ListContainersOptionsBuilder, RemoveContainerOptions};
-use godwit_deadline::scaled;
+use godwit_os::deadline::scaled;
 use godwit_protocol::ContainerId;
 use parking_lot::Mutex;
 

@@ -293,7 +293,7 @@ pub(super) fn volume_name(directory: &Path) -> Option<String> {
 }
 
 pub(super) fn delete(tree: &Path) -> Result<(), ErrorKind> {
-    unless_absent(godwit_disk::remove_tree(tree)).map_err(ErrorKind::io("remove", tree))
+    unless_absent(godwit_os::disk::remove_tree(tree)).map_err(ErrorKind::io("remove", tree))
 }
 
 pub(super) fn make_dir(dir: &Path) -> io::Result<()> {

@@ -8,7 +8,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use godwit_file::WriteOptions;
+use godwit_os::file::WriteOptions;
 
 use crate::{ErrorKind, Spec, State};
 
@@ -46,7 +46,8 @@ pub(super) fn write(root: &Path, id: &str, spec: &Spec) -> Result<(), ErrorKind>
 /// Stores a specification that takes precedence over the label.
 pub(super) fn replace(root: &Path, id: &str, spec: &Spec) -> Result<(), ErrorKind> {
     let path = file(root, id);
-    godwit_file::write(&path, spec.to_json()?, WriteOptions::DURABLE.mode(0o600)).map_err(ErrorKind::io("write", &path))
+    godwit_os::file::write(&path, spec.to_json()?, WriteOptions::DURABLE.mode(0o600))
+        .map_err(ErrorKind::io("write", &path))
 }
 
 /// A container's specification as JSON. If its creation was interrupted, the redacted one serves to remove it.

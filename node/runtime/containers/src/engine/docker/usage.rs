@@ -9,8 +9,8 @@ use bollard::models::{ContainerMemoryStats, ContainerStatsResponse};
 use bollard::query_parameters::{ListContainersOptionsBuilder, StatsOptionsBuilder};
 use futures::StreamExt;
 use futures::future::join_all;
-use godwit_deadline::scaled;
 use godwit_oci::external::ContainerView;
+use godwit_os::deadline::scaled;
 use godwit_protocol::{Bytes, ContainerId};
 use tokio::time::timeout;
 

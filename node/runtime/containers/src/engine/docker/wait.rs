@@ -8,8 +8,8 @@ use std::{fs, io, thread};
 
 use bollard::models::{ContainerSummaryStateEnum, ContainerUpdateBody, RestartPolicy, RestartPolicyNameEnum};
 use bollard::query_parameters::ListContainersOptionsBuilder;
-use godwit_deadline::program::within;
-use godwit_deadline::scaled;
+use godwit_os::deadline::program::within;
+use godwit_os::deadline::scaled;
 use nix::errno::Errno;
 use nix::mount::{MntFlags, umount2};
 use nix::sys::signal::{Signal, kill};

@@ -11,9 +11,9 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use godwit_file::WriteOptions;
 use godwit_kube::RUNTIME;
 use godwit_oci::cni;
+use godwit_os::file::WriteOptions;
 use serde_json::json;
 use toml::{Table, Value};
 
@@ -192,7 +192,7 @@ impl Containerd {
         let Some(before) = read(&source)? else { return Ok(Changed::Nothing) };
         let plugin = cni_plugin(&self.dump(&without_block(&config)).await?);
         let changed = self.replace(&source, Some(&before), &without_block(&before)).await?;
-        drop((fs::remove_file(plugin), godwit_disk::remove_tree(CNI_DIR)));
+        drop((fs::remove_file(plugin), godwit_os::disk::remove_tree(CNI_DIR)));
         Ok(changed)
     }
 
@@ -208,8 +208,9 @@ impl Containerd {
     }
 
     async fn write_and_restart(&self, file: &Path, before: Option<&str>, after: &str) -> Result<Changed, ErrorKind> {
-        let write =
-            |text: &str| godwit_file::write(file, text, WriteOptions::DURABLE).map_err(ErrorKind::io("write", file));
+        let write = |text: &str| {
+            godwit_os::file::write(file, text, WriteOptions::DURABLE).map_err(ErrorKind::io("write", file))
+        };
         write(after)?;
         let mut service = None;
         for unit in self.distribution.units {

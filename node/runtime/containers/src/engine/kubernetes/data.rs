@@ -88,7 +88,7 @@ fn write(
     mut mount_points: Vec<(PathBuf, bool)>,
 ) -> io::Result<Vec<(PathBuf, PathBuf)>> {
     if directory.exists() {
-        godwit_disk::remove_tree(directory)?;
+        godwit_os::disk::remove_tree(directory)?;
     }
     DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
     mount_points.extend(data.mounts.iter().map(|(at, mount)| (PathBuf::from(at), matches!(mount, DataMount::File(_)))));

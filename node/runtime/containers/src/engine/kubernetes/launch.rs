@@ -6,10 +6,10 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use godwit_deadline::scaled;
-use godwit_file::WriteOptions;
 use godwit_kube::{PodName, PodPlan, PodState};
 use godwit_oci::pod::{Created, TICKETS, Ticket, TicketOptions};
+use godwit_os::deadline::scaled;
+use godwit_os::file::WriteOptions;
 use oci_spec::runtime::Mount;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
@@ -229,7 +229,7 @@ impl Kubernetes {
             }
             // Other inspections read and write it meanwhile.
             let file = self.store.directory(id).join(conmon::EXIT);
-            drop(godwit_file::write(&file, code.to_string(), WriteOptions::ATOMIC.concurrent()));
+            drop(godwit_os::file::write(&file, code.to_string(), WriteOptions::ATOMIC.concurrent()));
         }
         code
     }

@@ -6,10 +6,10 @@ use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use godwit_disk::give_to_group;
 use godwit_oci::member::SHM;
 use godwit_oci::remount::CONTENT;
 use godwit_options::{PodMount, is_path_volume};
+use godwit_os::disk::give_to_group;
 use oci_spec::runtime::Mount;
 
 use super::Kubernetes;
@@ -24,7 +24,7 @@ const SHM_BYTES: u64 = 64 << 20;
 
 /// An `emptyDir` hides what the image has there, and everybody may write to it.
 fn empty(volume: &Path, group: Option<u32>) -> io::Result<()> {
-    godwit_disk::remove_tree(volume).and_then(|()| fs::create_dir(volume))?;
+    godwit_os::disk::remove_tree(volume).and_then(|()| fs::create_dir(volume))?;
     fs::set_permissions(volume, Permissions::from_mode(0o777))?;
     group.map_or(Ok(()), |group| give_to_group(volume, group, false))
 }

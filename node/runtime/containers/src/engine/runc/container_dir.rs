@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use godwit_deadline::scaled;
+use godwit_os::deadline::scaled;
 use procfs::process::Process;
 use serde::Deserialize;
 

@@ -15,7 +15,7 @@ use std::io::{self, BufWriter, Read};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use godwit_file::WriteOptions;
+use godwit_os::file::WriteOptions;
 use godwit_protocol::{ImageId, LayerId};
 use parking_lot::Mutex;
 use serde::Deserialize;
@@ -159,8 +159,8 @@ impl Images {
     /// The disk space of an image, packed and unpacked.
     pub(super) fn disk_size(&self, image: ImageId) -> Result<u64, ErrorKind> {
         let (layers, names) = self.layer_dirs(&self.get(image)?);
-        let unpacked: godwit_disk::DiskUsage =
-            names.iter().map(|name| godwit_disk::measure_tree(&layers.join(name))).sum();
+        let unpacked: godwit_os::disk::DiskUsage =
+            names.iter().map(|name| godwit_os::disk::measure_tree(&layers.join(name))).sum();
         Ok(self.size(image)?.saturating_add(unpacked.charge()))
     }
 
@@ -266,7 +266,7 @@ impl Images {
     /// Last of all: from now on the image is here.
     fn keep(&self, image: ImageId, config: &[u8]) -> Result<(), ErrorKind> {
         let path = self.config(image);
-        godwit_file::write(&path, config, WriteOptions::DURABLE).map_err(ErrorKind::io("write", &path))
+        godwit_os::file::write(&path, config, WriteOptions::DURABLE).map_err(ErrorKind::io("write", &path))
     }
 
     /// Unpacks a layer of an image that has these, unless it is here.
@@ -295,7 +295,7 @@ impl Images {
         }
         let (new, keep) = (layers.join("new"), layers.join("new.tar.zst"));
         // Of an earlier try.
-        let _ = godwit_disk::remove_tree(&new);
+        let _ = godwit_os::disk::remove_tree(&new);
         fs::create_dir(&new).map_err(ErrorKind::io("create", &new))?;
         let kept = File::create(&keep).map_err(ErrorKind::io("create", &keep))?;
         let refused = match layer::unpack(packed, &new, BufWriter::new(kept), (free - SPACE) / 2) {
@@ -308,7 +308,7 @@ impl Images {
             Err(error) => Some(wrong(error.to_string())),
         };
         if let Some(refused) = refused {
-            let _ = godwit_disk::remove_tree(&new).and_then(|()| fs::remove_file(&keep));
+            let _ = godwit_os::disk::remove_tree(&new).and_then(|()| fs::remove_file(&keep));
             return Err(refused);
         }
         // Once a layer has its name nobody looks into it again, whatever a power cut has left of it.
@@ -324,7 +324,7 @@ impl Images {
         let kept: BTreeSet<String> = used.chain(coming.iter().copied()).map(short).collect();
         let (layers, new) = (self.root.join("layers"), self.root.join("layers/new"));
         // Of an earlier try.
-        let _ = godwit_disk::remove_tree(&new);
+        let _ = godwit_os::disk::remove_tree(&new);
         for packed in list_dir(&layers)? {
             let name = packed.file_name().and_then(|name| name.to_str()?.strip_suffix(".tar.zst"));
             let Some(name) = name.filter(|name| !kept.contains(*name)) else { continue };
@@ -333,7 +333,7 @@ impl Images {
                 if directory.exists() {
                     // Under its own name half a layer would be taken for a whole one.
                     fs::rename(&directory, &new)?;
-                    godwit_disk::remove_tree(&new)?;
+                    godwit_os::disk::remove_tree(&new)?;
                 }
                 fs::remove_file(&packed)
             };
@@ -489,7 +489,7 @@ mod tests {
             spec.image.id = old;
             made(&container, &spec);
             stays("a container has it");
-            godwit_disk::remove_tree(&container).unwrap();
+            godwit_os::disk::remove_tree(&container).unwrap();
             images.remove(old, None).unwrap();
 
             let new = new().unwrap();

@@ -63,7 +63,7 @@ pub fn fill(directory: &Path, at: &str, volume: &Path) -> Result<(), ErrorKind> 
 
 /// Removes a directory, if it is there.
 pub fn remove(directory: &Path) -> Result<(), ErrorKind> {
-    match godwit_disk::remove_tree(directory) {
+    match godwit_os::disk::remove_tree(directory) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         Err(error) if error.kind() == io::ErrorKind::NotADirectory => fs::remove_file(directory),
         removed => removed,
@@ -96,7 +96,7 @@ fn make_points(layer: &Path) -> io::Result<()> {
         return Ok(());
     }
     let new = layer.with_extension("new");
-    let _ = godwit_disk::remove_tree(&new);
+    let _ = godwit_os::disk::remove_tree(&new);
     for directory in POINT_DIRS {
         fs::create_dir_all(new.join(directory))?;
     }

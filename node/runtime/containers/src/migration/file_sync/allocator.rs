@@ -12,9 +12,9 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::process::Child;
 
-use godwit_deadline::scaled;
 use godwit_layer::{Allocate, Extent};
 use godwit_oci::external::ContainerView;
+use godwit_os::deadline::scaled;
 use parking_lot::{Mutex, MutexGuard};
 use rustix::fs::{FallocateFlags, fallocate};
 use rustix::net::{

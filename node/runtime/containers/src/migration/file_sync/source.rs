@@ -10,10 +10,10 @@ use std::sync::mpsc::{self, RecvTimeoutError, TryRecvError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use godwit_deadline::scaled;
 use godwit_layer::{Base, Limits, Moment, Scanner, Sender, SessionError, changes};
 use godwit_oci::synced::SyncedTmpfs;
 use godwit_options::error::chain;
+use godwit_os::deadline::scaled;
 
 use super::{ABRIDGED_LOG, LOG, SyncRoot, micros, tmpfs};
 use crate::ErrorKind;

@@ -11,8 +11,8 @@ use std::sync::mpsc;
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use godwit_deadline::scaled;
 use godwit_layer::{ChunkCache, Form, LayerError, Limits, Receiver, SessionError};
+use godwit_os::deadline::scaled;
 use parking_lot::Mutex;
 
 use super::{ABRIDGED_LOG, LOG, SyncRoot, micros};

@@ -167,7 +167,7 @@ impl IncomingTmpfs {
 
 fn empty(dir: &Path) -> Result<(), ErrorKind> {
     list_dir(dir)?.iter().try_for_each(|path| {
-        let removed = std::fs::remove_file(path).or_else(|_| godwit_disk::remove_tree(path));
+        let removed = std::fs::remove_file(path).or_else(|_| godwit_os::disk::remove_tree(path));
         removed.map_err(ErrorKind::io("remove", path))
     })
 }

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
-use godwit_file::WriteOptions;
+use godwit_os::file::WriteOptions;
 
 use crate::ErrorKind;
 use crate::monitor::platform::output_of;
@@ -283,7 +283,7 @@ fn file(name: &str) -> PathBuf {
 fn write(name: &str, text: String) -> Result<(), ErrorKind> {
     let path = file(name);
     fs::create_dir_all(path.with_file_name(""))
-        .and_then(|()| godwit_file::write(&path, text, WriteOptions::DURABLE.mode(0o644)))
+        .and_then(|()| godwit_os::file::write(&path, text, WriteOptions::DURABLE.mode(0o644)))
         .map_err(ErrorKind::io("write", &path))
 }
 

@@ -7,7 +7,7 @@ use axum::response::{IntoResponse, Response};
 use godwit_api::operation::{Operation, Target};
 use godwit_api::view::{Base64, ContainerView, Exec, ExecInput, ExecOutput, TerminalSize};
 use godwit_api::{ApiProblem, SiteHandle};
-use godwit_deadline::scaled;
+use godwit_os::deadline::scaled;
 use godwit_protocol::bounded::List;
 use hyper::Request;
 use hyper::body::Incoming;

@@ -16,9 +16,9 @@ use godwit_api::operation::{Operation, Target};
 use godwit_config::storage::layout::REVISIONS;
 use godwit_containers::Spec;
 use godwit_containers::containers::UpdateOps;
-use godwit_file::WriteOptions;
 use godwit_ledger::refusal::Refusal;
 use godwit_ledger::state::State;
+use godwit_os::file::WriteOptions;
 use godwit_protocol::{ContainerId, SiteId};
 
 use super::{Commands, refused, stored};
@@ -44,7 +44,7 @@ impl Commands {
         let write = move || {
             file.parent()
                 .map_or(Ok(()), |directory| DirBuilder::new().recursive(true).mode(0o700).create(directory))?;
-            godwit_file::write(&file, spec.to_json().map_err(io::Error::other)?, WriteOptions::DURABLE.mode(0o600))
+            godwit_os::file::write(&file, spec.to_json().map_err(io::Error::other)?, WriteOptions::DURABLE.mode(0o600))
         };
         tokio::task::spawn_blocking(write).await.map_err(|_| stopping())?.map_err(unsaved)
     }

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use parking_lot::Mutex;
 use rustix::fs::{FallocateFlags, fallocate, statfs};
 
-use crate::{DiskUsage, remove_tree};
+use crate::disk::{DiskUsage, remove_tree};
 
 /// A writer that takes a released slice is stopped before the next one is released.
 const SLICES: u64 = 8;

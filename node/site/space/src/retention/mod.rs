@@ -4,9 +4,6 @@
 //!
 //! Invariant: an archive deletes a block only after it has read it back from a store, or has set it aside.
 //! Invariant: the limit and a short disk cost another site only the blocks that an archive has, unless nobody wants the history.
-//!
-//! This crate is internal, and may change in any release.
-#![allow(missing_docs)] // Many items are public only for the daemon.
 
 mod plan;
 mod report;
@@ -239,7 +236,7 @@ impl Retention {
                 why += &format!("; it keeps its earlier blocks in {}", copy.display());
             }
             // After a failure the ledger keeps its blocks, and the next try makes a copy of its own.
-            self.give_up(height.0, why).inspect_err(|_| drop(copy.as_deref().map(godwit_disk::remove_tree)))?;
+            self.give_up(height.0, why).inspect_err(|_| drop(copy.as_deref().map(godwit_os::disk::remove_tree)))?;
         }
         Ok(adopt())
     }
@@ -250,7 +247,7 @@ impl Retention {
             return Ok(None);
         }
         let aside = create_aside(&self.data, now())?;
-        self.pruner.copy_to(&aside.join(LEDGER)).inspect_err(|_| drop(godwit_disk::remove_tree(&aside)))?;
+        self.pruner.copy_to(&aside.join(LEDGER)).inspect_err(|_| drop(godwit_os::disk::remove_tree(&aside)))?;
         Ok(Some(aside))
     }
 
@@ -281,7 +278,7 @@ impl Retention {
                 Some(disk.blocks().saturating_mul(disk.fragment_size()) / if self.has_duty() { 2 } else { 4 })
             }
         };
-        Ok(Room { size: self.size(), free: godwit_disk::free_space(&self.data)?.bytes, limit })
+        Ok(Room { size: self.size(), free: godwit_os::disk::free_space(&self.data)?.bytes, limit })
     }
 
     /// Deletes the blocks that `retain`, the limit or a short disk call for, and frees their space. Blocks the thread, and does not

@@ -34,7 +34,7 @@ pub struct TimedCommand<'a> {
     output_max: u64,
 }
 
-/// Gives a command a deadline, which is used as it is: pass it through [`scaled`](crate::scaled) if it depends on the machine.
+/// Gives a command a deadline, which is used as it is: pass it through [`scaled`](crate::deadline::scaled) if it depends on the machine.
 pub fn within(deadline: Duration, command: &mut Command) -> TimedCommand<'_> {
     TimedCommand { command, deadline, input: &[], output_max: u64::MAX }
 }

@@ -6,8 +6,8 @@ use std::path::Path;
 use godwit_config::storage::archive::ArchiveBook;
 use godwit_ledger::block::Height;
 
-use crate::segment::{self, SEGMENT_BYTES, Segment, Segments};
-use crate::{Error, Retention};
+use crate::retention::segment::{self, SEGMENT_BYTES, Segment, Segments};
+use crate::retention::{Error, Retention};
 
 impl Retention {
     /// Chooses among the site's stores the one for blocks: the one in use, or else the one named `ledger`, or else the first.

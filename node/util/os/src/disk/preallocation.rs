@@ -7,7 +7,7 @@ use std::path::Path;
 use rustix::fs::{FallocateFlags, FileType, OFlags, SeekFrom, fallocate, seek};
 use rustix::io::Errno;
 
-use crate::walk::walk;
+use crate::disk::walk::walk;
 
 /// Files with fewer blocks of 512 bytes are not worth opening.
 const BLOCKS_MIN: i64 = 128;

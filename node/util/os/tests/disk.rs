@@ -7,7 +7,7 @@ use std::os::unix::fs::{FileExt, symlink};
 use std::path::Path;
 use std::process::Command;
 
-use godwit_disk::{DiskUsage, Project, Reserve, measure_deleted, measure_tree, release_preallocated, remove_tree};
+use godwit_os::disk::{DiskUsage, Project, Reserve, measure_deleted, measure_tree, release_preallocated, remove_tree};
 use rustix::fs::{FallocateFlags, Mode, OFlags, fallocate, mkdirat, openat};
 use tempfile::TempDir;
 

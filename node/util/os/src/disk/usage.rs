@@ -9,7 +9,7 @@ use std::path::Path;
 
 use rustix::fs::{FileType, statfs};
 
-use crate::walk::walk;
+use crate::disk::walk::walk;
 
 /// The bytes for each inode on an ext4 file system with default options.
 const BYTES_PER_FILE: u64 = 16 << 10;

@@ -6,7 +6,6 @@
 //! Invariant: all processes of a site use the same factor, so deadlines that nest keep their order. The site calls
 //! [`set_scale`], and passes the factor to its helpers in [`VARIABLE`].
 
-#[cfg(feature = "program")]
 pub mod program;
 
 use std::sync::LazyLock;

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use rustix::fs::{FileType, Mode, OFlags};
 
-use crate::walk::walk;
+use crate::disk::walk::walk;
 
 const FILE_BITS: u32 = 0o660;
 

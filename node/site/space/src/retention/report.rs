@@ -6,8 +6,8 @@ use godwit_ledger::state::State;
 use godwit_ledger::store::MIN_RETAINED;
 use godwit_protocol::SiteId;
 
-use crate::Retention;
-use crate::plan::Room;
+use crate::retention::Retention;
+use crate::retention::plan::Room;
 
 /// With fewer archives, the loss of one disk ends audits from the genesis.
 const ENOUGH_ARCHIVES: usize = 2;

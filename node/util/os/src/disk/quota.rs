@@ -12,8 +12,8 @@ use std::path::Path;
 use rustix::fs::{FileType, OFlags};
 use rustix::ioctl::{Getter, Opcode, Setter, ioctl, opcode};
 
-use crate::DiskUsage;
-use crate::walk::walk;
+use crate::disk::DiskUsage;
+use crate::disk::walk::walk;
 
 const PRJQUOTA: libc::c_int = 2;
 const QUOTA_BLOCK: u64 = 1024;
