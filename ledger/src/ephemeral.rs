@@ -25,7 +25,6 @@ pub enum Removal {
     Remove,
 }
 
-#[doc(hidden)]
 impl State {
     /// Whether a site is an ephemeral member. The label has no effect on a validator.
     #[must_use]

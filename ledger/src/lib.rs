@@ -12,10 +12,8 @@ pub mod audit;
 pub mod author;
 pub mod block;
 pub mod custody;
-#[doc(hidden)]
 pub mod ephemeral;
 pub mod failover;
-#[doc(hidden)]
 pub mod fleet;
 pub mod frames;
 pub mod genesis;
@@ -28,7 +26,6 @@ pub mod mesh_time;
 pub mod neighbourhood;
 pub mod pending;
 pub mod quorum;
-#[doc(hidden)]
 pub mod reboot;
 pub mod record;
 pub mod recover;
@@ -49,8 +46,7 @@ mod apply;
 mod compat;
 /// A mesh for tests, this crate's and others': names say what there is.
 #[cfg(any(test, feature = "harness"))]
-#[allow(missing_docs, clippy::new_without_default)]
+#[allow(clippy::new_without_default)]
 pub mod testing;
 
-#[doc(hidden)]
 pub use compat::root::*;

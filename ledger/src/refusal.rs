@@ -16,7 +16,6 @@ use crate::record::{MAX_LIFETIME_MS, MAX_RECORD, SEQUENCE_WINDOW};
 
 /// The precondition that a record violates.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[allow(missing_docs)] // the fields are what the messages say
 pub enum Refusal {
     // What holds for every record.
     #[error("the record has {size} bytes; the limit is {MAX_RECORD}")]
@@ -377,7 +376,6 @@ pub enum Refusal {
 
 /// The reason why a volume cannot be mounted or changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[allow(missing_docs)] // the fields are what the messages say
 #[non_exhaustive]
 pub enum VolumeObstacle {
     #[error("is used by the container {0}")]

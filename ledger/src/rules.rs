@@ -40,7 +40,6 @@ pub struct Applied {
 
 /// The reason why a block is not a valid successor of the state.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[allow(missing_docs)] // the fields are what the messages say
 pub enum BadBlock {
     #[error("it needs rules {0}, and this godwit supports rules up to {NEWEST_RULES}: upgrade godwit")]
     Rules(u16),

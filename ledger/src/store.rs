@@ -18,7 +18,6 @@ pub use archive::Archive;
 pub use error::{Damage, StoreError};
 pub use memory::Memory;
 pub use prune::MIN_RETAINED;
-#[doc(hidden)]
 pub use prune::{FEWEST_RETAINED, Pruner};
 pub use schema::NEWEST_SCHEMA;
 pub use snapshots::OFFERED_EVERY;

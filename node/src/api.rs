@@ -2,12 +2,10 @@
 
 pub use godwit_api::{ApiProblem, Kind, Listeners, Notice, ServeError, SiteHandle};
 
-#[doc(hidden)]
 pub use crate::compat::api::*;
 
 /// The arguments of requests for a restoration and for a copy of files.
 pub mod application {
-    #[doc(hidden)]
     pub use godwit_api::application::{ApplicationRequest, RevisionRequest};
     pub use godwit_api::application::{CopyTarget, RevisionDraft, StagedBackup};
 }
@@ -35,7 +33,6 @@ pub mod error {
 /// The arguments of requests for an overview and for an upload.
 pub mod query {
     pub use godwit_api::query::{Audience, Upload};
-    #[doc(hidden)]
     pub use godwit_api::query::{MembershipRequest, Query, Reader, ServiceRequest, TrustRequest};
 }
 
@@ -47,13 +44,11 @@ pub mod raw {
 /// The site's notices, and the bounds on requests.
 pub mod request {
     pub use godwit_api::request::{ASKS_MAX, FOUND_MAX, LOG_LINES_MAX, NOTICES_MAX, Notice, SiteHandle};
-    #[doc(hidden)]
     pub use godwit_api::request::{ApiRequest, Reply, SiteEnd, channel};
 }
 
 /// The API's routes and their OpenAPI document.
 pub mod routes {
-    #[doc(hidden)]
     pub use godwit_api::routes::{
         __path_amend, __path_approve, __path_approve_amendment, __path_approve_reclaim, __path_blocks,
         __path_container, __path_containers, __path_deploy, __path_drain, __path_events, __path_health,
@@ -81,7 +76,6 @@ pub mod users {
 
 /// The JSON bodies of the API's requests and responses, with units in the field names.
 pub mod view {
-    #[doc(hidden)]
     pub use godwit_api::view::RecordFilter;
     pub use godwit_api::view::{
         AcceptRecovery, ActionView, ActorView, AddProfile, AddTenant, AddUser, AnnouncedView, Appended, Assign,

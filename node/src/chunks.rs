@@ -10,6 +10,5 @@ pub mod wire {
         ANSWER_MAX, Answer, BadAnswer, ChunkIndex, REQUEST_MAX, Refused, Request, chunk_frame,
     };
 
-    #[doc(hidden)]
     pub use crate::compat::chunks_wire::*;
 }

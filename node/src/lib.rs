@@ -38,7 +38,6 @@ mod compat;
 #[cfg(test)]
 mod reference;
 
-#[doc(hidden)]
 pub use compat::root::*;
 
 #[cfg(not(debug_assertions))]

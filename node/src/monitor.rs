@@ -10,7 +10,6 @@ pub mod gpu {
 
 /// Detects the host properties that a restore depends on: architecture, CPU features, kernel and CRIU.
 pub mod platform {
-    #[doc(hidden)]
     pub use godwit_containers::monitor::platform::said;
     pub use godwit_containers::monitor::platform::{criu_version, fills_memory, platform, restore_host};
 }

@@ -6,7 +6,6 @@ pub use godwit_containers::{
     is_volume,
 };
 
-#[doc(hidden)]
 pub use crate::compat::runtime::*;
 
 /// Settings of the runtime: which engine, its directories, and the mesh's network.
@@ -29,7 +28,6 @@ pub mod doctor {
 pub mod engine {
     pub use godwit_containers::engine::{Container, Engine, Starting, UsageCounters, without_mptcp};
 
-    #[doc(hidden)]
     pub use crate::compat::engine::*;
 
     /// The Docker engine, driven through its HTTP API.
@@ -171,7 +169,6 @@ pub mod migration {
 pub mod network {
     pub use godwit_containers::network::{BRIDGE, NextHop, Range, Routes, is_neighbour, mac};
 
-    #[doc(hidden)]
     pub use crate::compat::network::*;
 
     /// A TUN device for packets to and from sites that are not on a directly connected network.
@@ -185,6 +182,5 @@ pub mod traits {
     pub use godwit_containers::traits::{
         ContainerRuntime, ImageOps, LifecycleOps, MigrationOps, NetworkOps, ProtectionOps, StateOps,
     };
-    #[doc(hidden)]
     pub use godwit_containers::traits::{ExitDetails, ExitOrigin, GroupStep, MemberPaths};
 }

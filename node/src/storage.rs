@@ -4,7 +4,6 @@
 pub mod genesis {
     pub use godwit_config::storage::genesis::{BadGenesisFile, Document, create, from_text, load, to_text};
 
-    #[doc(hidden)]
     pub use godwit_config::storage::genesis::{parse, read, to_toml, write_new};
 }
 

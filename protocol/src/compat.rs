@@ -1,5 +1,4 @@
 //! Public paths of the first release. Each submodule is re-exported by the module that had these names.
-#![allow(missing_docs)] // hidden from the documentation
 
 use crate::container::Mode;
 
@@ -29,7 +28,6 @@ pub mod site {
     pub use crate::site::OperatorCommand as Wish;
 }
 
-#[doc(hidden)]
 impl Mode {
     #[deprecated = "renamed to `uses_precopy`"]
     #[must_use]

@@ -91,7 +91,6 @@ pub enum What {
 /// A handoff step that only one side observes. The other steps are records in the ledger.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-#[allow(missing_docs)] // they name themselves
 pub enum Step {
     Serving,
     Prepared,

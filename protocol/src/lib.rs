@@ -23,7 +23,6 @@ pub mod seats;
 pub mod signed;
 pub mod units;
 
-#[doc(hidden)]
 pub mod actor;
 pub mod application;
 pub mod availability;
@@ -32,16 +31,11 @@ pub mod cluster;
 pub mod constraints;
 pub mod container;
 pub mod delay;
-#[doc(hidden)]
 pub mod device;
-#[doc(hidden)]
 pub mod fleet;
 pub mod group;
-#[doc(hidden)]
 pub mod hosting;
-#[doc(hidden)]
 pub mod lan;
-#[doc(hidden)]
 pub mod machine;
 pub mod neighbourhood;
 pub mod operator;
@@ -49,12 +43,10 @@ pub mod parameters;
 pub mod profile;
 pub mod protection;
 pub mod report;
-#[doc(hidden)]
 pub mod returns;
 pub mod vehicle;
 pub mod version;
 
-#[doc(hidden)]
 pub mod ephemeral;
 pub mod event;
 pub mod record;
@@ -66,12 +58,10 @@ pub mod effect;
 pub mod handoff;
 pub mod policy;
 pub mod site;
-#[doc(hidden)]
 pub mod sleep;
 
 mod compat;
 
-#[doc(hidden)]
 pub use compat::root::*;
 
 pub use codec::{Malformed, decode, encode};

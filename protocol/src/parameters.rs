@@ -152,7 +152,6 @@ pub struct Parameters(List<(Key, Value), MAX_PARAMETERS>);
 
 /// A change of parameters is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[allow(missing_docs)] // the messages explain the fields
 pub enum BadParameter {
     #[error("`{key}` must be a whole number from {least} to {most}")]
     Value { key: &'static str, least: u64, most: u64 },

@@ -105,7 +105,6 @@ pub struct Workload {
 
 /// The reason why a profile is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[allow(missing_docs)] // the messages document the variants
 pub enum BadProfile {
     #[error("`{0}` is not a valid name: use a-z and 0-9, and after the first character also `-`, `_` and `.`")]
     Name(ProfileName),

@@ -60,7 +60,6 @@ pub const USER_RULES: u16 = 4;
 pub const REBOOT_RULES: u16 = 5;
 
 /// The first rules with agreements on hosting between operators.
-#[doc(hidden)]
 pub const HOSTING_RULES: u16 = 5;
 
 /// The first rules under which seats pass on without a limit on the number of changes. Their ration in time stays.

@@ -31,7 +31,6 @@ const KEPT: Duration = Duration::from_secs(2);
 
 /// A fleet, as `godwit fleets NAME` shows it.
 #[derive(Clone, Debug, Deserialize)]
-#[allow(missing_docs)] // the API's fields
 pub struct Fleet {
     pub revision: u32,
     pub state: String,
@@ -41,7 +40,6 @@ pub struct Fleet {
 
 /// One of its slots.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-#[allow(missing_docs)] // the API's fields
 pub struct Slot {
     pub name: String,
     pub container: Option<String>,

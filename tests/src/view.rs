@@ -5,7 +5,6 @@ use serde::Deserialize;
 
 /// `godwit status`.
 #[derive(Clone, Debug, Deserialize)]
-#[allow(missing_docs)] // as the API documents them
 pub struct Status {
     pub site: String,
     pub name: String,
@@ -21,7 +20,6 @@ pub struct Status {
 
 /// `godwit member list`.
 #[derive(Clone, Debug, Deserialize)]
-#[allow(missing_docs)]
 pub struct Members {
     pub epoch: u64,
     pub approvals_needed: usize,
@@ -30,7 +28,6 @@ pub struct Members {
 
 /// A member.
 #[derive(Clone, Debug, Deserialize)]
-#[allow(missing_docs)]
 pub struct MemberLine {
     pub site: String,
     pub role: String,
@@ -40,7 +37,6 @@ pub struct MemberLine {
 
 /// `godwit sites`, a line.
 #[derive(Clone, Debug, Deserialize)]
-#[allow(missing_docs)]
 pub struct SiteLine {
     pub site: String,
     pub name: String,
@@ -54,7 +50,6 @@ pub struct SiteLine {
 
 /// A site's gossip.
 #[derive(Clone, Debug, Deserialize)]
-#[allow(missing_docs)]
 pub struct Capacity {
     pub stale: bool,
     pub accepting: bool,
@@ -63,7 +58,6 @@ pub struct Capacity {
 
 /// Of one resource.
 #[derive(Clone, Debug, Deserialize)]
-#[allow(missing_docs)]
 pub struct Share {
     pub total: u64,
     pub used: u64,
@@ -71,7 +65,6 @@ pub struct Share {
 
 /// `godwit ps`, a line.
 #[derive(Clone, Debug, Deserialize)]
-#[allow(missing_docs)]
 pub struct Container {
     pub container: String,
     pub name: String,
@@ -87,7 +80,6 @@ pub struct Container {
 
 /// `godwit offers`, a line.
 #[derive(Clone, Debug, Deserialize)]
-#[allow(missing_docs)]
 pub struct Offer {
     pub offer: String,
     pub container: String,
@@ -111,7 +103,6 @@ impl Offer {
 
 /// A bid on an offer.
 #[derive(Clone, Debug, Deserialize)]
-#[allow(missing_docs)]
 pub struct Bid {
     pub name: String,
     pub score: i64,
@@ -119,7 +110,6 @@ pub struct Bid {
 
 /// A refusal to bid.
 #[derive(Clone, Debug, Deserialize)]
-#[allow(missing_docs)]
 pub struct Decline {
     pub name: String,
     pub reason: serde_json::Value,
@@ -127,7 +117,6 @@ pub struct Decline {
 
 /// `godwit timeline`.
 #[derive(Clone, Debug, Deserialize)]
-#[allow(missing_docs)]
 pub struct Timeline {
     pub offer: String,
     pub source_name: String,
@@ -140,7 +129,6 @@ pub struct Timeline {
 
 /// One step of a handoff.
 #[derive(Clone, Debug, Deserialize)]
-#[allow(missing_docs)]
 pub struct Step {
     pub name: String,
     pub at_ms: u64,
@@ -150,7 +138,6 @@ pub struct Step {
 
 /// `godwit log`, a block.
 #[derive(Clone, Debug, Deserialize)]
-#[allow(missing_docs)]
 pub struct Block {
     pub height: u64,
     pub hash: String,
@@ -161,7 +148,6 @@ pub struct Block {
 
 /// A record in a block.
 #[derive(Clone, Debug, Deserialize)]
-#[allow(missing_docs)]
 pub struct Record {
     pub record: String,
     pub author_name: String,
@@ -172,14 +158,12 @@ pub struct Record {
 
 /// `migrate`'s answer.
 #[derive(Clone, Debug, Deserialize)]
-#[allow(missing_docs)]
 pub struct Offered {
     pub offer: String,
 }
 
 /// The workload's own account of itself.
 #[derive(Clone, Debug, Deserialize)]
-#[allow(missing_docs)]
 pub struct Count {
     pub instance: String,
     pub ticks: u64,
@@ -189,7 +173,6 @@ pub struct Count {
 
 /// Its walk over its memory.
 #[derive(Clone, Debug, Deserialize)]
-#[allow(missing_docs)]
 pub struct Verified {
     pub pages: u64,
     pub wrong_pages: u64,
@@ -197,7 +180,6 @@ pub struct Verified {
 
 /// Its reading of its file.
 #[derive(Clone, Debug, Deserialize)]
-#[allow(missing_docs)]
 pub struct Journal {
     pub unbroken: bool,
     pub starts: u64,
@@ -207,7 +189,6 @@ pub struct Journal {
 
 /// The gaps it lived through.
 #[derive(Clone, Debug, Deserialize)]
-#[allow(missing_docs)]
 pub struct Gaps {
     pub max_gap_ms: f64,
     pub largest: Option<Gap>,
@@ -215,7 +196,6 @@ pub struct Gaps {
 
 /// Between two of its ticks, by the wall clock.
 #[derive(Clone, Copy, Debug, Deserialize)]
-#[allow(missing_docs)]
 pub struct Gap {
     pub start_ns: u64,
     pub end_ns: u64,
@@ -223,7 +203,6 @@ pub struct Gap {
 
 /// What a client got that asked one request after the other: answers in each `bucket_ms` since `start_ns` of the wall clock.
 #[derive(Clone, Debug, Deserialize)]
-#[allow(missing_docs)]
 pub struct Answers {
     pub start_ns: u64,
     pub bucket_ms: u64,
@@ -236,7 +215,6 @@ pub struct Answers {
 
 /// What a client saw over one kept TCP connection.
 #[derive(Clone, Debug, Deserialize)]
-#[allow(missing_docs)]
 pub struct Seen {
     pub lines: u64,
     pub max_stall_ms: f64,

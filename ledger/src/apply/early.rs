@@ -25,14 +25,12 @@ impl State {
     }
 
     /// Whether operators may reclaim an offer's container: after its `Receipt`, or after the recall of an early attempt.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_reclaimable(&self, offer: &OfferId) -> bool {
         self.offer(offer).is_some_and(|auction| auction.phase == Phase::Received) || self.is_recalled(offer)
     }
 
     /// The winner that may be running an offer's container: after its `Receipt`, or after its early `Ready`.
-    #[doc(hidden)]
     #[must_use]
     pub fn taker(&self, offer: &OfferId) -> Option<SiteId> {
         let auction = self.offer(offer)?;

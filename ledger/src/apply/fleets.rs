@@ -52,7 +52,6 @@ impl Fleet {
     }
 }
 
-#[doc(hidden)]
 impl State {
     /// The fleet that a definition would make, before its members follow.
     ///

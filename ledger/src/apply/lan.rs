@@ -11,14 +11,12 @@ use crate::state::State;
 
 impl State {
     /// A live container's LAN address.
-    #[doc(hidden)]
     #[must_use]
     pub fn lan_address(&self, id: &ContainerId) -> Option<LanAddress> {
         LanAddress::of(self.container_attributes(id), self.rules())
     }
 
     /// All LAN addresses, by a scan of the containers.
-    #[doc(hidden)]
     pub fn lan_addresses(&self) -> impl Iterator<Item = (ContainerId, LanAddress)> {
         self.extensions.containers.iter().filter_map(|(id, its)| Some((*id, LanAddress::of(its, self.rules())?)))
     }

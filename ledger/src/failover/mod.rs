@@ -236,7 +236,6 @@ impl Failover {
     }
 
     /// Notes that a container was brought up after this takeover, if [`Stored`] could not say so.
-    #[doc(hidden)]
     pub fn set_activated(&mut self, container: ContainerId, record: RecordId) {
         self.recoveries.activated.insert(container, record);
     }

@@ -59,7 +59,6 @@ enum Priority {
     Unclaimed,
 }
 
-#[doc(hidden)]
 impl Fleet {
     /// The reason why these members must not stop together now.
     pub fn shortage(
@@ -125,7 +124,6 @@ impl Fleet {
     }
 }
 
-#[doc(hidden)]
 impl State {
     /// A site's replicas that their fleets cannot spare for a restart, each taken by itself.
     pub fn needed_replicas(

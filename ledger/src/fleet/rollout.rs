@@ -107,7 +107,6 @@ impl Fleet {
     }
 
     /// Whether resuming the rollout would have any site try the target again.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_resumable(&self, state: &State) -> bool {
         self.rollout.is_paused

@@ -91,7 +91,6 @@ impl Round {
     }
 }
 
-#[doc(hidden)]
 impl State {
     /// The round of a site's operator. A site without an operator has a round of its own.
     #[must_use]

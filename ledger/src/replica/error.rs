@@ -33,7 +33,6 @@ impl NotAppended {
 
 /// A protocol violation by a peer.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[allow(missing_docs)] // the error messages document the variants
 pub enum Offence {
     #[error("a vote with an invalid signature")]
     ForgedVote,

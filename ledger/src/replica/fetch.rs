@@ -37,7 +37,6 @@ impl Replica {
     }
 
     /// Makes this site fetch and verify every block from now on.
-    #[doc(hidden)]
     pub const fn become_archive(&mut self) {
         self.archives = true;
     }

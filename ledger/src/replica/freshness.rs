@@ -21,14 +21,12 @@ impl Replica {
     }
 
     /// The time of the loss, while the site [has forgotten](Self::has_forgotten).
-    #[doc(hidden)]
     #[must_use]
     pub const fn lost_at(&self) -> Option<Time> {
         self.forgot
     }
 
     /// Replaces the time of the loss. The new one must not be before the loss, by the validators' clocks.
-    #[doc(hidden)]
     pub fn date_loss(&mut self, at: Time) {
         self.forgot = self.forgot.and(Some(at));
     }

@@ -5,7 +5,6 @@ use godwit_protocol::{Hash, OperatorId};
 
 use super::State;
 
-#[doc(hidden)]
 impl State {
     /// An operator's agreements, unless the key that signed them has been replaced.
     #[must_use]

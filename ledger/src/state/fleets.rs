@@ -9,7 +9,6 @@ use godwit_protocol::{Address, ClientId, ContainerId, FleetId, Hash, OperatorId,
 use super::State;
 use crate::fleet::{Fleet, SpareAddress};
 
-#[doc(hidden)]
 impl State {
     /// All fleets, sorted by id.
     pub fn fleets(&self) -> impl Iterator<Item = &Fleet> {

@@ -5,7 +5,6 @@ use godwit_protocol::{Hash, OperatorId};
 
 use super::State;
 
-#[doc(hidden)]
 impl State {
     /// An operator's last choice of a provider, unless the key that signed it has been replaced.
     #[must_use]

@@ -7,7 +7,6 @@ use godwit_protocol::{ContainerId, Hash, SiteId, Time};
 
 use super::{Container, State};
 
-#[doc(hidden)]
 impl State {
     /// The site to which a drained container is to return with its group. A return counts until its `Done`.
     #[must_use]

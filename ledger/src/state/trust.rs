@@ -74,14 +74,12 @@ impl State {
     }
 
     /// Whether any member has an operator.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_operators(&self) -> bool {
         self.extensions.trust.sites.iter().any(|(site, _)| self.operator_of(site).is_some())
     }
 
     /// Whether two members are of one operator. Without a mandate they are so only in a mesh without operators.
-    #[doc(hidden)]
     #[must_use]
     pub fn are_of_one_operator(&self, one: &SiteId, other: &SiteId) -> bool {
         let operator = self.operator_of(one);

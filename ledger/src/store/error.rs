@@ -114,7 +114,6 @@ impl StoreError {
 
     /// Whether the stored bytes have passed their checksums, and this program's rules refuse them. A faulty release does that at
     /// every site.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_failed_replay(&self) -> bool {
         matches!(self, Self::Damaged { what, source, .. }

@@ -21,7 +21,6 @@ use crate::record::record_id;
 pub const MIN_RETAINED: u64 = 4096;
 
 /// The fewest blocks that a [`Pruner`] keeps, so that a peer which lags by a moment needs no snapshot.
-#[doc(hidden)]
 pub const FEWEST_RETAINED: u64 = 64;
 
 /// Blocks deleted in one write, so that a commit is never held up for long.
@@ -54,7 +53,6 @@ impl Base {
 }
 
 /// Deletes a store's oldest blocks from another thread. Once the store is closed it does nothing.
-#[doc(hidden)]
 pub struct Pruner {
     db: Weak<DB>,
     path: PathBuf,
@@ -74,7 +72,6 @@ impl Disk {
     }
 
     /// The handle by which another thread deletes old blocks.
-    #[doc(hidden)]
     #[must_use]
     pub fn pruner(&self, mesh: MeshId) -> Pruner {
         Pruner { db: Arc::downgrade(&self.db), path: self.path.clone(), mesh, base: Arc::clone(&self.base) }

@@ -68,7 +68,6 @@ pub struct Cli {
 
 /// The commands. Each visible one is also named in `groups`.
 #[derive(Debug, Subcommand)]
-#[allow(missing_docs)] // fields are documented as the help that they become
 pub enum Command {
     /// Turn this machine into a mesh of one, or start the site that it has
     Up(setup::up::UpArgs),

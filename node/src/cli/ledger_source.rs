@@ -29,7 +29,6 @@ pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 /// Where a ledger is.
 #[derive(Args, Debug)]
 #[group(required = true, multiple = false)]
-#[allow(missing_docs)]
 pub struct SourceArgs {
     /// A site's data directory, or a copy of it
     #[arg(value_name = "DIR")]

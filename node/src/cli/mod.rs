@@ -56,7 +56,6 @@ use godwit_project::client::ApiClient;
 pub use godwit_project::terminal::error::CliError;
 use godwit_project::terminal::output::Out;
 
-#[doc(hidden)]
 pub use crate::compat::cli::*;
 
 /// How long the process waits for its threads after the command returns. A handoff may wait minutes for its peer; it

@@ -9,7 +9,6 @@ use godwit_project::terminal::input;
 
 /// Flags that override settings.
 #[derive(Args, Clone, Debug, Default)]
-#[allow(missing_docs)]
 pub struct SettingArgs {
     /// Override any setting; repeatable
     #[arg(long = "set", value_name = "KEY=VALUE", value_parser = input::setting)]

@@ -27,7 +27,6 @@
 //! Invariant: every commitment of a side is a [`JournalEntry`], which is on disk before the side acts on it.
 
 pub mod direct;
-#[doc(hidden)]
 pub mod early;
 pub mod files;
 pub mod manifest;
@@ -54,7 +53,6 @@ use yield_::Yield;
 pub use source::Source;
 pub use target::Target;
 
-#[doc(hidden)]
 pub use crate::compat::handoff::*;
 
 /// A site's commitment in a handoff. It is journaled and synced before the site acts on it.
@@ -310,7 +308,6 @@ pub struct Open {
 
 /// The progress of an open offer in the ledger.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[allow(missing_docs)]
 pub enum Stage {
     Bidding,
     Awarded,

@@ -9,7 +9,6 @@ use crate::record::bid::Reason;
 /// What a machine lacks. Each text is a predicate, whose subject is the site.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
-#[expect(missing_docs, reason = "the texts describe the variants")]
 pub enum Misfit {
     #[error("has another architecture")]
     Architecture,

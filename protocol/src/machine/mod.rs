@@ -19,7 +19,6 @@ use crate::bounded::Text;
 use crate::capacity::Platform;
 use crate::version::RestoreHost;
 use baseline::Exposure;
-#[doc(hidden)]
 pub use baseline::{Baseline, Masking, SupervisorPlan};
 use features::{AARCH64, REGISTER_STATE, X86_64, registers_of};
 pub use features::{CPUID_WORDS, CpuFeatures};

@@ -21,7 +21,6 @@ pub mod placement;
 pub mod reservation;
 pub mod room;
 pub mod score;
-#[doc(hidden)]
 pub mod spread;
 pub mod track_record;
 pub mod trajectory;

@@ -7,13 +7,11 @@ pub mod client;
 pub mod done;
 pub mod evidence;
 pub mod failover;
-#[doc(hidden)]
 pub mod fleet;
 pub mod membership;
 pub mod offer;
 pub mod profile;
 pub mod quorum_recovery;
-#[doc(hidden)]
 pub mod reboot;
 pub mod receipt;
 pub mod recovery;
@@ -21,7 +19,6 @@ pub mod register;
 pub mod revision;
 pub mod tagged;
 pub mod trust;
-#[doc(hidden)]
 pub mod user;
 pub mod volume;
 
@@ -55,7 +52,6 @@ use volume::VolumeRecord;
 /// The payload of a ledger record. The variants are in pipeline order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-#[allow(missing_docs)] // each is documented at its type
 pub enum Message {
     Register(Register),
     Retire(Retire),

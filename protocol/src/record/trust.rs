@@ -42,7 +42,6 @@ pub enum TrustChange {
         constraints: Constraints,
     },
     /// Replaces an operator's agreements with others. Rules 5.
-    #[doc(hidden)]
     Agree(Signed<Agreements>),
 }
 

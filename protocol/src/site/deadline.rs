@@ -71,27 +71,23 @@ pub(super) struct Deadline {
 
 impl Site {
     /// Sets or clears the deadline of this site's drain.
-    #[doc(hidden)]
     pub fn schedule_drain(&mut self, schedule: Option<DrainSchedule>, comes_back: bool) {
         self.deadline = schedule.map(|schedule| Deadline { schedule, comes_back, attempts: BTreeMap::new() });
     }
 
     /// Whether an offer's source has a deadline. The container's limit of downtime then does not hold.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_without_postcopy(&self, offer: &OfferId) -> bool {
         self.offer_attributes(offer).has::<WithoutPostCopy>()
     }
 
     /// The mode in which an offer moves a container that has this mode.
-    #[doc(hidden)]
     #[must_use]
     pub fn offered_mode(&self, offer: &OfferId, mode: Mode) -> Mode {
         if mode.uses_postcopy() && self.is_without_postcopy(offer) { Mode::PreCopy } else { mode }
     }
 
     /// Whether a drain with a deadline is moving a local container, or still has a fair chance to.
-    #[doc(hidden)]
     #[must_use]
     pub fn may_yet_leave(&self, now: Time, container: &ContainerId) -> bool {
         let leader = self.leader(container);

@@ -38,7 +38,6 @@ impl Site {
     }
 
     /// This site's devices, with the reservations of its containers, its bids and its standbys.
-    #[doc(hidden)]
     #[must_use]
     pub fn devices(&self) -> Vec<Device> {
         self.devices_without(None)
@@ -232,7 +231,6 @@ impl Site {
     ///
     /// # Errors
     /// [`Reason::GpuState`] if no other site's devices can take its memory.
-    #[doc(hidden)]
     pub fn way_of(&self, container: &ContainerId) -> Result<Option<MoveWay>, Reason> {
         let leader = self.leader(container);
         let Some(offered) = self.offered_devices(&leader) else { return Ok(None) };

@@ -14,7 +14,6 @@ use crate::units::{Bytes, Time};
 
 impl Site {
     /// Sets whether this site consents to early handoffs, as their source and as their target.
-    #[doc(hidden)]
     #[must_use]
     pub const fn with_early_handoffs(mut self, consents: bool) -> Self {
         self.hands_over_early = consents;
@@ -27,7 +26,6 @@ impl Site {
 
     /// The dirty memory that an offer's source is to send behind its `Yield`: what the link carries until this site's first request
     /// could be answered. None unless the handoff may be early.
-    #[doc(hidden)]
     #[must_use]
     pub fn unasked_bytes(&self, now: Time, offer: &OfferId) -> Option<Bytes> {
         self.early_stage(offer).filter(|_| self.hands_over_early)?;

@@ -92,7 +92,6 @@ impl Site {
     }
 
     /// Whether a local container is to leave as files, for which this machine needs no CRIU.
-    #[doc(hidden)]
     #[must_use]
     pub fn leaves_as_files(&self, leader: &ContainerId) -> bool {
         self.file_move(leader, &OfferReason::Manual { prefer: None }).is_some()

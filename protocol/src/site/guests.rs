@@ -25,7 +25,6 @@ pub(super) struct Guests {
     starting: Vec<(Weak<()>, ContainerId, Charged)>,
 }
 
-#[doc(hidden)]
 impl Site {
     /// Replaces the policy towards other operators. Containers that are here already stay.
     pub fn set_hosting(&mut self, hosting: Hosting) {

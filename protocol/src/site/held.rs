@@ -15,7 +15,6 @@ use crate::units::Time;
 impl Site {
     /// Has the next [`Site::recover`] hold these offers, of which this site is the source or the winner. Returns the entries to
     /// journal in place of the lost ones, by which the site cleans up after each.
-    #[doc(hidden)]
     pub fn hold_offers<'a>(&mut self, offers: impl Iterator<Item = &'a Open>) -> Vec<JournalEntry> {
         let hold = |open: &Open| {
             let (offer, container) = (open.id, open.body.container);
@@ -30,13 +29,11 @@ impl Site {
     }
 
     /// The containers of the held offers.
-    #[doc(hidden)]
     pub fn held(&self) -> impl Iterator<Item = ContainerId> {
         self.held.values().copied()
     }
 
     /// Continues or cleans up the held handoffs in which no lost entry matters any more. Call it after a block's events.
-    #[doc(hidden)]
     pub fn release_held(&mut self, now: Time, journal: &[JournalEntry]) -> Vec<Effect> {
         let decided = self.held.iter().filter(|(offer, _)| !self.depends_on_journal(offer));
         let mut effects = vec![];

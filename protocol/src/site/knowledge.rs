@@ -249,7 +249,6 @@ impl Site {
     }
 
     /// Whether this machine can dump containers.
-    #[doc(hidden)]
     #[must_use]
     pub fn can_dump(&self) -> bool {
         self.has_criu() && self.machines.traits.is_none_or(|traits| traits.can_dump)

@@ -65,7 +65,6 @@ pub(super) struct Machines {
 impl Site {
     /// Sets the traits of this site's machine, and whether a vehicle, an overload or a return may take a container to a site from
     /// which it could not come back.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_machine(mut self, traits: MachineTraits, allows_one_way: bool) -> Self {
         (self.machines.traits, self.machines.allows_one_way) = (Some(traits), allows_one_way);
@@ -73,7 +72,6 @@ impl Site {
     }
 
     /// Sets whether the operator's next `migrate` of a container tries sites with an older kernel.
-    #[doc(hidden)]
     pub fn force_migration(&mut self, container: ContainerId, is_forced: bool) {
         self.placement.stays.entry(container).or_default().is_forced = is_forced;
     }
@@ -83,7 +81,6 @@ impl Site {
     }
 
     /// A site's machine by its last gossip, however old.
-    #[doc(hidden)]
     #[must_use]
     pub fn machine_of(&self, site: &SiteId) -> Option<Machine> {
         if *site == self.config.me {
@@ -140,7 +137,6 @@ impl Site {
     }
 
     /// How a local container's processes can get to a site and back; none if that site has not been heard.
-    #[doc(hidden)]
     #[must_use]
     pub fn passage(&self, container: &ContainerId, site: &SiteId) -> Option<Passage> {
         let leader = self.leader(container);
@@ -149,7 +145,6 @@ impl Site {
     }
 
     /// The baseline of a local container's group, in words for operators.
-    #[doc(hidden)]
     #[must_use]
     pub fn describe_baseline(&self, container: &ContainerId) -> Option<String> {
         self.process_needs(&self.leader(container)).describe_baseline()
@@ -205,7 +200,6 @@ impl Site {
     }
 
     /// The record of needs that comes with the processes of an open offer; none if a forced offer does not tell their kernel.
-    #[doc(hidden)]
     #[must_use]
     pub fn arriving_needs(&self, offer: &OfferId) -> Option<ProcessNeeds> {
         let open = self.offers.get(offer).filter(|open| self.carries_processes(open))?;
@@ -268,7 +262,6 @@ impl Site {
     }
 
     /// The mode of a move to a site. One that cannot fill pages after the resume takes `pre-copy` in place of post-copy.
-    #[doc(hidden)]
     #[must_use]
     pub fn mode_towards(&self, site: &SiteId, mode: Mode) -> Mode {
         if mode.uses_postcopy() && !self.fills_late(site) { Mode::PreCopy } else { mode }
@@ -280,7 +273,6 @@ impl Site {
     }
 
     /// What keeps a site from resuming a local container's checkpoint; none if nothing is known to.
-    #[doc(hidden)]
     #[must_use]
     pub fn standby_misfit(&self, container: &ContainerId, site: &SiteId) -> Option<Misfit> {
         let machine = self.machine_of(site).filter(|_| self.is_stateful(container))?;

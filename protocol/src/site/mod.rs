@@ -56,11 +56,9 @@ pub use admission::Admission;
 use ahead::Following;
 use alone::Alone;
 use deadline::Deadline;
-#[doc(hidden)]
 pub use deadline::DrainSchedule;
 pub(crate) use deadline::WithoutPostCopy;
 use early::Early;
-#[doc(hidden)]
 pub use footprint::FileBytes;
 pub use footprint::Footprint;
 use guests::Guests;
@@ -68,7 +66,6 @@ use knowledge::Peer;
 pub use knowledge::{Known, Tried};
 pub use links::LinkRate;
 use machines::Machines;
-#[doc(hidden)]
 pub use machines::OfferedNeeds;
 pub use only_copies::{Caveats, NamedOnly};
 use placement::PlacementState;
@@ -106,7 +103,6 @@ use crate::units::{Address, Bytes, Epoch, MilliCpu, Millis, Time};
 use crate::vehicle::{Attachment, Fix};
 use crate::version::Announcement;
 
-#[doc(hidden)]
 pub use crate::compat::site::*;
 
 /// The state machine of one site.

@@ -84,17 +84,14 @@ pub enum Observation {
     /// The containers that the host would refuse, as for the taints of its node, each with the reason.
     Barred(BTreeMap<ContainerId, Text<200>>),
     /// The site's devices, and the containers that have them.
-    #[doc(hidden)]
     Devices(HostDevices),
     /// The size of the writable layer and the volumes that would move with a local container.
     Files(ContainerId, Bytes),
     /// The epoch at which a local container sleeps, and the memory in its checkpoint; none if it is awake.
     Asleep(ContainerId, Option<(Epoch, Bytes)>),
     /// The records of needs of the local containers whose processes sleep, or have started on another machine.
-    #[doc(hidden)]
     Needs(BTreeMap<ContainerId, ProcessNeeds>),
     /// The kinds of socket that a local container has.
-    #[doc(hidden)]
     Sockets(ContainerId, SocketKinds),
 }
 

@@ -13,13 +13,11 @@ use crate::{ContainerId, SiteId, Time};
 
 impl Site {
     /// Takes the local replicas that their fleets cannot spare. The host calls this before each tick.
-    #[doc(hidden)]
     pub fn hold_back(&mut self, replicas: Vec<ContainerId>) {
         self.held_back = replicas;
     }
 
     /// Whether a move would restart a replica that its fleet cannot spare.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_held_back(&self, container: &ContainerId) -> bool {
         self.held_back.contains(container) && self.leaves_as_files(container) && !self.moves_stopped(container)

@@ -29,7 +29,6 @@ impl Site {
 
     /// Sets the CPU and memory by which this site bids until its first [`Load`]. That measurement waits for the container
     /// engine, which can take longer than an auction.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_first_sample(mut self, cpu: Share<MilliCpu>, memory: Share<Bytes>) -> Self {
         self.first_sample = Some(Load { cpu, memory, ..Load::default() });

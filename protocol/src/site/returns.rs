@@ -37,7 +37,6 @@ pub(super) struct Returns {
 
 impl Site {
     /// Sets whether the containers that leave this site in a drain return to it.
-    #[doc(hidden)]
     #[must_use]
     pub const fn with_returns(mut self, wants_back: bool) -> Self {
         self.returns.wants_back = wants_back;
@@ -45,7 +44,6 @@ impl Site {
     }
 
     /// Takes the local containers that are away from their first sites. The host calls this before each tick.
-    #[doc(hidden)]
     pub fn set_due_returns(&mut self, due: Vec<DueReturn>) {
         self.returns.due = due;
     }

@@ -37,7 +37,6 @@ impl Site {
     }
 
     /// Whether a sleeper's memory keeps this site below its threshold, and whether it fits at all, beside that of others that wake.
-    #[doc(hidden)]
     #[must_use]
     pub fn room_to_wake(&self, now: Time, leader: &ContainerId, reserved: Bytes) -> (bool, bool) {
         let Some(has) = self.capacity(now).filter(|_| self.sleeps(leader)) else { return (true, true) };
@@ -46,7 +45,6 @@ impl Site {
     }
 
     /// The sleepers that the drain can move only by a restart. The caller wakes them, so that they get their stop signal.
-    #[doc(hidden)]
     #[must_use]
     pub fn sleepers_to_restart(&self, now: Time) -> Vec<ContainerId> {
         let can_leave = |leader: &ContainerId| match self.deadline {

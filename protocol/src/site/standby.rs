@@ -46,7 +46,6 @@ impl Site {
     }
 
     /// As [`Self::standby_candidates`]. A standby that only restarts the container needs no more than its architecture.
-    #[doc(hidden)]
     #[must_use]
     pub fn standby_candidates_for(
         &self,

@@ -97,7 +97,6 @@ pub trait Byzantine: fmt::Debug + Send {
 
 /// Names a behaviour.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs)] // each is documented at its module
 pub enum Behaviour {
     BadProposer,
     CapacityLiar,

@@ -5,7 +5,6 @@ use godwit_protocol::{ContainerId, SiteId};
 
 pub use super::revision::RevisionDraft;
 use super::view::Deploy;
-#[doc(hidden)]
 pub use crate::compat::requests::{ApplicationRequest, RevisionRequest};
 
 /// A backup that a site has received and checked.

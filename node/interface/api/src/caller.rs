@@ -54,7 +54,6 @@ impl Caller {
     }
 
     /// The caller of the request that the current task serves. Outside a request it is the site itself.
-    #[doc(hidden)]
     pub fn current() -> Self {
         CALLER.try_with(Self::clone).unwrap_or_else(|_| Self::local())
     }

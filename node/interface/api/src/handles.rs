@@ -36,25 +36,15 @@ use super::view::*;
 /// The handle through which routes send requests to the site, and subscribe to its notices.
 #[derive(Clone)]
 pub struct SiteHandle {
-    #[doc(hidden)]
     pub reads: Arc<dyn ReadApi>,
-    #[doc(hidden)]
     pub containers: Arc<dyn ContainerApi>,
-    #[doc(hidden)]
     pub volumes: Arc<dyn VolumeApi>,
-    #[doc(hidden)]
     pub images: Arc<dyn ImageApi>,
-    #[doc(hidden)]
     pub backups: Arc<dyn BackupApi>,
-    #[doc(hidden)]
     pub clients: Arc<dyn ClientApi>,
-    #[doc(hidden)]
     pub mesh: Arc<dyn MeshApi>,
-    #[doc(hidden)]
     pub membership: Arc<dyn MembershipApi>,
-    #[doc(hidden)]
     pub services: Arc<dyn ServiceApi>,
-    #[doc(hidden)]
     pub notices: broadcast::Sender<Notice>,
 }
 
@@ -85,7 +75,6 @@ impl SiteHandle {
     }
 
     /// Sends an operation to its target, and waits for the answer.
-    #[doc(hidden)]
     pub async fn command<T: DeserializeOwned>(
         &self,
         wait: Duration,

@@ -6,7 +6,6 @@ use axum::body::Body;
 
 use super::caller::Caller;
 use super::error::{ApiProblem, Kind};
-#[doc(hidden)]
 pub use crate::compat::requests::{MembershipRequest, Query, Reader, ServiceRequest, TrustRequest};
 
 /// The reader of an overview.

@@ -16,22 +16,15 @@ const UNREVISED: [&str; 7] =
 /// A container's next revision, at the site whose user asks for it.
 #[derive(Debug)]
 pub struct RevisionDraft {
-    #[doc(hidden)]
     pub container: ContainerId,
     /// The number and the deployment of the present revision.
-    #[doc(hidden)]
     pub base: u32,
-    #[doc(hidden)]
     pub present: Deploy,
-    #[doc(hidden)]
     pub deploy: Deploy,
-    #[doc(hidden)]
     pub image: ImageWish,
     /// Whether an older image of the unchanged name may replace the present one.
     pub allows_older: bool,
-    #[doc(hidden)]
     pub trial: TrialOptions,
-    #[doc(hidden)]
     pub is_dry_run: bool,
 }
 
@@ -60,7 +53,6 @@ pub fn variable_name(variable: &str) -> &str {
 
 impl RevisionDraft {
     /// A draft that equals the present revision.
-    #[doc(hidden)]
     pub fn of(container: ContainerId, base: u32, present: Deploy) -> Self {
         let (deploy, trial) = (present.clone(), TrialOptions::default());
         Self {
@@ -76,7 +68,6 @@ impl RevisionDraft {
     }
 
     /// Makes the changes that a request asks for.
-    #[doc(hidden)]
     pub fn edit(&mut self, mut request: Revise) -> Result<(), ApiProblem> {
         let (whole, patch) = (request.deploy.take(), request.patch.take().unwrap_or_default());
         let (is_whole, names_image) = (whole.is_some(), patch.contains_key("image"));

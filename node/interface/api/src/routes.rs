@@ -45,7 +45,6 @@ use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 use axum::{Json, Router};
-#[doc(hidden)] // Releases have exported these.
 pub use blocks::{__path_blocks, __path_proof, __path_raw_blocks};
 use futures::StreamExt;
 use godwit_protocol::record::abort::{Reclaim, ReclaimApproval};

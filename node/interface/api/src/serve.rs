@@ -145,7 +145,6 @@ impl Listeners {
     }
 
     /// Keeps the Compose files that callers apply in this directory.
-    #[doc(hidden)]
     pub fn with_project_files(self, directory: PathBuf) -> Self {
         Self { project_files: Some(directory), ..self }
     }
@@ -163,14 +162,12 @@ impl Listeners {
     }
 
     /// The identity with which it speaks TLS.
-    #[doc(hidden)]
     #[must_use]
     pub fn identity(&self) -> Option<Identity> {
         self.tcp.as_ref()?.1.tls.clone()
     }
 
     /// Answers on the UNIX socket with other routes than a running site's, until `stopping` is cancelled.
-    #[doc(hidden)]
     pub async fn serve_on_socket(self, routes: Router, stopping: CancellationToken) {
         accept(self.socket, routes, stopping, |_| None, |stream| ready(Ok(stream))).await;
         drop(std::fs::remove_file(&self.path));

@@ -92,7 +92,6 @@ impl Identity {
     ///
     /// # Errors
     /// [`BadIdentity`] if a file is incomplete, or the key is another certificate's. The former chain stays in use.
-    #[doc(hidden)]
     pub fn renew(&self, certificate: &Path, key: &Path) -> Result<Option<String>, BadIdentity> {
         let files = Files::read(certificate, key)?;
         if files.digest() == self.served.lock().digest {

@@ -43,7 +43,6 @@
 mod aio;
 mod confined;
 mod dump;
-#[doc(hidden)]
 pub mod elapsed;
 mod error;
 mod excluded_memory;

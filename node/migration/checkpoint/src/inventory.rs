@@ -40,9 +40,7 @@ pub use connections::{ConnectionSurvey, Connections};
 pub use descriptors::DescriptorState;
 pub use devices::{HeldDevice, device_obstacles, held_devices};
 pub use failures::failures;
-#[doc(hidden)]
 pub use idleness::{Idleness, Surroundings};
-#[doc(hidden)]
 pub use losses::InotifyQueues;
 pub use losses::{NEEDS_PATCHES, NEEDS_REPAIRS, fleeting_losses, losses, open_listing};
 pub use obstacles::{Obstacle, obstacles};

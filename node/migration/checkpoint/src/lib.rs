@@ -11,15 +11,12 @@ mod compat;
 pub mod criu;
 pub mod dirty;
 pub mod inventory;
-#[doc(hidden)]
 pub mod page_file;
 pub mod pages;
 pub mod precopy;
 pub mod saved;
 mod shared_memory;
-#[doc(hidden)]
 pub mod supervisor;
-#[doc(hidden)]
 pub mod task;
 #[cfg(feature = "harness")]
 pub mod testing;

@@ -63,7 +63,6 @@ pub use state::{Event, Progress};
 pub use store::{MemoryStore, Store};
 pub use takeover::RespawnGuard;
 
-#[doc(hidden)]
 pub use crate::compat::pages::*;
 
 /// The smallest page size, in bytes.

@@ -49,7 +49,6 @@ pub type Instruction = (u16, u8, u8, u32);
 
 /// A request, as one line of JSON. The reply is a `Result` whose error is a sentence.
 #[derive(Debug, Serialize, Deserialize)]
-#[expect(missing_docs, reason = "the variants' texts describe their fields")]
 pub enum Request {
     /// Does nothing. The reply shows that the supervisor has started.
     Ping,

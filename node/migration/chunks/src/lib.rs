@@ -25,8 +25,6 @@
 //!
 //! Non-goals: empty directories, links, owners and permissions are not transferred; a caller that needs them packs them
 //! into a file.
-//!
-//! This crate is internal. Programs use the module `chunks` of the crate `godwit`.
 
 mod dir;
 mod error;

@@ -106,7 +106,6 @@ impl Server {
     }
 
     /// How much of a published part was sent. Its recipient may need only some of it.
-    #[doc(hidden)]
     pub fn progress(&self, key: &PartKey) -> Option<Progress> {
         let offered = self.parts.lock().get(key).map(Arc::clone)?;
         let total = offered.manifest.bytes().0;

@@ -108,7 +108,6 @@ impl Default for Limits {
 
 /// Why a tree cannot be read or laid out.
 #[derive(Debug, thiserror::Error)]
-#[allow(missing_docs)] // the fields are named by the messages
 pub enum LayerError {
     #[error("{what} {}", path.display())]
     Io { what: &'static str, path: PathBuf, source: io::Error },
@@ -148,7 +147,6 @@ pub(crate) fn is_overlays(attribute: &[u8]) -> bool {
 }
 
 /// The attribute of a volume's root that holds its lineage. A file system that cannot store it still takes the volume.
-#[doc(hidden)]
 pub const LINEAGE: &str = "trusted.godwit.lineage";
 
 /// Marks an opaque directory.

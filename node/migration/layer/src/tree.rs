@@ -41,7 +41,6 @@ pub struct Tree {
 
 /// Identifies a chunk in the round's tree, by its entry and its index in that file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[allow(missing_docs)] // named by themselves
 pub struct ChunkIndex {
     pub entry: u32,
     pub chunk: u32,
@@ -84,7 +83,6 @@ pub enum Kind {
 
 /// A device's number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(missing_docs)] // named by themselves
 pub struct Device {
     pub major: u32,
     pub minor: u32,
@@ -104,7 +102,6 @@ pub struct Content {
 
 /// A range with data, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[allow(missing_docs)] // named by themselves
 pub struct Extent {
     pub offset: u64,
     pub length: u64,
@@ -136,7 +133,6 @@ pub struct Attributes {
 
 /// An extended attribute.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(missing_docs)] // named by themselves
 pub struct Xattr {
     pub name: Vec<u8>,
     pub value: Vec<u8>,

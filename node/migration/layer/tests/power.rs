@@ -1,7 +1,5 @@
 //! A synced layer survives a power loss. Needs root and a kernel with loop devices, to mount a file.
 
-#![allow(missing_docs)]
-
 mod common;
 
 use std::fs::{self, File};

@@ -1,7 +1,5 @@
 //! The target's tree equals the source's, despite changes and faults during the transfer. Devices and owners need root.
 
-#![allow(missing_docs)]
-
 mod common;
 
 use std::collections::BTreeMap;

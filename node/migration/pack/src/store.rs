@@ -150,7 +150,6 @@ impl Store {
 
     /// Writes nothing for a checkpoint with the stored root, if `is_renewal` accepts the stored statement in place of the new one.
     /// Only [`Self::head`] then has the new statement.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_renewals(self, is_renewal: fn(&[u8], &[u8]) -> bool) -> Self {
         Self { is_renewal, ..self }

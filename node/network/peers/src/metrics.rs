@@ -10,7 +10,6 @@ use super::refusal::Refusal;
 
 /// What is carried.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, EncodeLabelValue)]
-#[allow(missing_docs)] // as the protocols are called
 pub enum Channel {
     Ledger,
     Word,

@@ -1,7 +1,5 @@
 //! Test helpers: endpoints on loopback.
 
-#![allow(missing_docs)]
-
 use std::future::Future;
 use std::time::Duration;
 

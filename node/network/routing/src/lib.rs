@@ -1,8 +1,7 @@
 //! Routes each container's address to the site that owns it: by a kernel route if that site can be a next hop, and
 //! otherwise through the [tunnel](overlay). Clients' addresses are always routed into the tunnel.
 //!
-//! This crate is internal. Its name begins with the daemon's, so that a log filter on the daemon covers it.
-#![allow(missing_docs)] // Many items are public only for the daemon.
+//! The name of this crate begins with the daemon's, so that a log filter on the daemon covers it.
 
 pub mod address;
 mod attempts;

@@ -13,8 +13,6 @@
 //! lent threads are parked in a system call that never returns.
 //!
 //! Non-goal: confinement. A program that uses an instruction without asking CPUID is not stopped.
-//!
-//! This crate is internal, and may change in any release.
 #![cfg(target_arch = "x86_64")]
 
 mod cpu;

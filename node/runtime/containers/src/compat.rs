@@ -2,7 +2,6 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-#[doc(hidden)]
 impl crate::Range {
     #[deprecated(note = "renamed to `to_ipv6`")]
     #[must_use]

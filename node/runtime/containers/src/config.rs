@@ -56,7 +56,6 @@ pub enum EngineKind {
 
 impl EngineKind {
     /// Whether a container with these options has its ports published by DNAT alone, so that no socket marks them as taken.
-    #[doc(hidden)]
     pub fn publishes_by_dnat(&self, options: &godwit_options::RunOptions) -> bool {
         *self == Self::Runc || options.group.as_ref().is_some_and(|group| group.provides_network)
     }

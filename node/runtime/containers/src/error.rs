@@ -22,7 +22,6 @@ pub struct Error {
 
 /// Why an operation failed.
 #[derive(Debug, thiserror::Error)]
-#[allow(missing_docs)] // the fields are named by the messages
 pub enum ErrorKind {
     #[error("the container engine returned an error: {0}")]
     Engine(#[source] bollard::errors::Error),
@@ -139,7 +138,6 @@ impl ErrorKind {
     }
 
     /// Whether the site lacked memory for the operation.
-    #[doc(hidden)]
     pub fn is_out_of_memory(&self) -> bool {
         matches!(self, Self::Io { source, .. } if source.kind() == std::io::ErrorKind::OutOfMemory)
     }

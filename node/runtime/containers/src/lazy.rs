@@ -69,15 +69,10 @@ pub struct LazyRuntime {
     next_hops: Mutex<BTreeMap<Address, NextHop>>,
     warm: WarmStore,
     gate: Option<Gate>,
-    #[doc(hidden)]
     pub projects: ProjectLookup,
-    #[doc(hidden)]
     pub image_book: ImageBook,
-    #[doc(hidden)]
     pub sleepers: Sleepers,
-    #[doc(hidden)]
     pub baselines: Arc<Baselines>,
-    #[doc(hidden)]
     pub api_sockets: ApiSockets,
     port_owners: OnceLock<Arc<dyn PortOwners>>,
     tasks: OnceLock<[AbortOnDropHandle<()>; 2]>,
@@ -112,38 +107,32 @@ impl LazyRuntime {
     }
 
     /// Creates only the containers that this gate has admitted.
-    #[doc(hidden)]
     pub fn with_gate(self, gate: Gate) -> Self {
         Self { gate: Some(gate), ..self }
     }
 
     /// Keeps published ports for their owners. Precedes the first request.
-    #[doc(hidden)]
     pub fn set_port_owners(&self, owners: impl PortOwners + 'static) {
         self.port_owners.get_or_init(|| Arc::new(owners));
     }
 
     /// Keeps the host's firewall open for containers, from the first connection to the engine on. Never returns.
-    #[doc(hidden)]
     pub async fn keep_firewall_open(self: Arc<Self>) {
         self.connected.notified().await;
         host_firewall::keep_open(self.config.range, matches!(self.kind, EngineKind::Docker(_))).await;
     }
 
     /// The containers whose `after-move` hook has failed, each with a clause that says how.
-    #[doc(hidden)]
     pub fn failing_hooks(&self) -> Vec<(ContainerId, String)> {
         self.config.failing_hooks()
     }
 
     /// Kills the containers that the death of their baseline's supervisor has left parked.
-    #[doc(hidden)]
     pub fn end_unsupervised(&self) {
         NeedsBook(&self.config).end_unsupervised();
     }
 
     /// The records of needs of the containers that sleep here, that have a baseline, or that were restored here and still run.
-    #[doc(hidden)]
     pub async fn process_needs(&self) -> BTreeMap<ContainerId, ProcessNeeds> {
         let mut records = NeedsBook(&self.config).records().await;
         for sleep in self.sleepers.all() {
@@ -153,17 +142,14 @@ impl LazyRuntime {
     }
 
     /// The name servers of the container with this address, if it has its own.
-    #[doc(hidden)]
     pub fn name_servers(&self, address: Ipv4Addr) -> Option<NameServers> {
         self.config.name_servers(address)
     }
 
-    #[doc(hidden)]
     pub const fn job_logs(&self) -> JobLogs<'_> {
         JobLogs(&self.config)
     }
 
-    #[doc(hidden)]
     pub const fn pod_runs(&self) -> PodRuns<'_> {
         PodRuns(&self.config)
     }

@@ -29,22 +29,14 @@
 //! unless `thaw` was called.
 //! Invariant: imports point one way, from `lazy` through `containers` and `engine` down to `spec`; `tests/local/layout.rs` has the
 //! order.
-//!
-//! This crate is internal, and may change in any release. Programs use the paths that the crate `godwit` re-exports.
-#![allow(missing_docs)] // Many items are public only for the other internal crates.
 
-#[doc(hidden)]
 pub mod admission;
-#[doc(hidden)]
 pub mod api_socket;
-#[doc(hidden)]
 pub mod blocking;
 mod compat;
 pub mod config;
 pub mod containers;
-#[doc(hidden)]
 pub mod copy;
-#[doc(hidden)]
 pub mod disk;
 pub mod doctor;
 pub mod engine;
@@ -58,14 +50,11 @@ pub mod monitor;
 pub mod network;
 mod oci_runtime;
 mod spec;
-#[doc(hidden)]
 pub mod systemd;
-#[doc(hidden)]
 pub mod teardown;
 #[cfg(test)]
 pub mod testing;
 pub mod traits;
-#[doc(hidden)]
 pub mod tree_move;
 mod types;
 

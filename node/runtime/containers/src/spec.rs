@@ -75,18 +75,15 @@ pub struct Port {
 
 impl Port {
     /// Whether both have the same port of the site.
-    #[doc(hidden)]
     pub fn is_at(&self, other: &Self) -> bool {
         (self.site, self.protocol) == (other.site, other.protocol)
     }
 
-    #[doc(hidden)]
     pub fn key(&self) -> String {
         port_key(self.site, self.protocol == Protocol::Udp)
     }
 
     /// Each address at which it is published. `None` stands for all of the site's.
-    #[doc(hidden)]
     pub fn addresses(&self, network: &NetworkOptions) -> Vec<Option<IpAddr>> {
         network.port_addresses.get(&self.key()).map_or(vec![None], |only| only.iter().copied().map(Some).collect())
     }
@@ -177,7 +174,6 @@ pub enum BadSpec {
 
 impl Deploy {
     /// The ports that are published at the site that runs it, and not at entry sites.
-    #[doc(hidden)]
     pub fn local_ports(&self) -> Vec<Port> {
         self.ports.iter().copied().filter(|port| !self.options.network.is_entry(&port.key())).collect()
     }
@@ -196,7 +192,6 @@ impl Deploy {
     }
 
     /// The identity of its group at a site, for the names of files and volumes.
-    #[doc(hidden)]
     pub fn group_key(&self) -> Option<String> {
         let (group, scope) = (self.options.group.as_ref()?, self.volume_scope.unwrap_or(Hash::ZERO));
         Some(format!("{:.32}", Hash::of_parts("godwit/group", &[&scope.0, group.name.as_bytes()]).to_string()))
@@ -214,7 +209,6 @@ impl Deploy {
     }
 
     /// The name of the volume at a mount point, if it has one.
-    #[doc(hidden)]
     pub fn volume_named_at(&self, at: &str) -> Option<&String> {
         self.options.named_volumes.iter().find(|(_, path)| *path == at).map(|(name, _)| name)
     }
@@ -248,7 +242,6 @@ impl Deploy {
         (self.memory.0 == 0).then_some(UNLIMITED_OOM_SCORE)
     }
 
-    #[doc(hidden)]
     pub fn check_memory(limit: Bytes) -> Result<(), BadSpec> {
         if (1..MIN_MEMORY).contains(&limit.0) || i64::try_from(limit.0).is_err() {
             Err(BadSpec::Limits)

@@ -1,7 +1,5 @@
 //! Helpers for network tests, which run in network namespaces of their own and need root.
 
-#![allow(missing_docs)]
-
 use std::fs::File;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::process::Command;

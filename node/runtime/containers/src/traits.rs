@@ -70,13 +70,11 @@ pub trait LifecycleOps: StateOps {
 
     /// As [`Self::remove`], for a container with named volumes whose deployment or removal was interrupted. Changes no route,
     /// and leaves any other container alone.
-    #[doc(hidden)]
     fn salvage_volumes(&self, _container: ContainerId) -> Answer<'_, ()> {
         Box::pin(async { Ok(()) })
     }
 
     /// The circumstances of a container's exit.
-    #[doc(hidden)]
     fn exit_details(&self, _container: ContainerId) -> Answer<'_, ExitDetails> {
         Box::pin(async { Ok(ExitDetails::default()) })
     }
@@ -88,13 +86,11 @@ pub trait LifecycleOps: StateOps {
     fn inspect(&self, container: ContainerId) -> Answer<'_, Spec>;
 
     /// What the engine knows of a container beyond its specification.
-    #[doc(hidden)]
     fn details(&self, _container: ContainerId) -> Answer<'_, ContainerDetails> {
         Box::pin(async { Ok(ContainerDetails::default()) })
     }
 
     /// A socket in a running container's network namespace, by which to reach a server. It does not block, and is not connected.
-    #[doc(hidden)]
     fn socket_for(&self, container: ContainerId, _server: SocketAddr, _is_tcp: bool) -> Answer<'_, OwnedFd> {
         let cause = ErrorKind::Unsupported("this runtime cannot enter a container's network".into());
         Box::pin(std::future::ready(Err(Error { operation: "open a socket in", container: Some(container), cause })))
@@ -109,7 +105,6 @@ pub trait LifecycleOps: StateOps {
     }
 
     /// As [`Self::footprint`], with the kinds of its sockets.
-    #[doc(hidden)]
     fn census(&self, container: ContainerId) -> Answer<'_, (Footprint, SocketKinds)> {
         Box::pin(async move { Ok((self.footprint(container).await?, SocketKinds::default())) })
     }
@@ -125,7 +120,6 @@ pub trait LifecycleOps: StateOps {
 }
 
 /// What an engine knows of a container beyond its specification.
-#[doc(hidden)]
 #[derive(Debug, Default)]
 pub struct ContainerDetails {
     /// The ports that its image exposes, such as `80/tcp`.
@@ -191,7 +185,6 @@ pub trait MigrationOps: StateOps + ImageOps {
     fn prepare(&self, container: ContainerId, dir: PathBuf, files: PathBuf) -> Answer<'_, Spec>;
 
     /// Target: notes the record of needs that comes with the container's processes, or that none does.
-    #[doc(hidden)]
     fn expect_needs(&self, _container: ContainerId, _needs: Option<ProcessNeeds>) -> Answer<'_, ()> {
         Box::pin(std::future::ready(Ok(())))
     }
@@ -238,7 +231,6 @@ pub trait MigrationOps: StateOps + ImageOps {
     fn pages(&self, container: ContainerId) -> Answer<'_, UnixStream>;
 
     /// As [`Self::pages`]. The stream begins with up to `bytes` of the pages that were written since their pre-copy.
-    #[doc(hidden)]
     fn pages_unasked(&self, container: ContainerId, _bytes: u64) -> Answer<'_, UnixStream> {
         self.pages(container)
     }
@@ -274,7 +266,6 @@ pub trait MigrationOps: StateOps + ImageOps {
 
     /// Performs a step of a group's handoff for all members, and returns its times if it is the freeze. The other steps are those of
     /// single containers, called for each member.
-    #[doc(hidden)]
     fn group_step(&self, _step: GroupStep, _members: Vec<MemberPaths>) -> Answer<'_, Option<Frozen>> {
         let cause = ErrorKind::Unsupported("this runtime cannot move groups".into());
         Box::pin(std::future::ready(Err(Error { operation: "move a group", container: None, cause })))
@@ -282,7 +273,6 @@ pub trait MigrationOps: StateOps + ImageOps {
 }
 
 /// The place at which a container has exited.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ExitOrigin {
@@ -295,7 +285,6 @@ pub enum ExitOrigin {
 }
 
 /// The circumstances of a container's exit.
-#[doc(hidden)]
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct ExitDetails {
@@ -311,7 +300,6 @@ pub struct ExitDetails {
 }
 
 /// The steps of a handoff in which the members of a group wait for each other.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum GroupStep {
@@ -324,7 +312,6 @@ pub enum GroupStep {
 }
 
 /// A member with the directory and the socket that the same step of a single container takes.
-#[doc(hidden)]
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct MemberPaths {
@@ -334,7 +321,6 @@ pub struct MemberPaths {
 }
 
 impl MemberPaths {
-    #[doc(hidden)]
     #[must_use]
     pub fn from_fields(container: ContainerId, dir: PathBuf, socket: PathBuf) -> Self {
         Self { container, dir, socket }
@@ -377,19 +363,16 @@ pub trait ProtectionOps: Send + Sync + Debug {
 
     /// Creates a stopped container from a backup in a store. It adopts the kept volumes that it names, and these trees become its
     /// other volumes, by their mount points.
-    #[doc(hidden)]
     fn create_restored(&self, _saved: Arc<Unpacked>, _unnamed: Vec<(String, PathBuf)>) -> Answer<'_, ()> {
         no_restore()
     }
 
     /// Resumes such containers together, each with the address that it had. After a failure they can still be started.
-    #[doc(hidden)]
     fn resume_restored(&self, _members: Vec<(Arc<Unpacked>, Address)>) -> Answer<'_, ()> {
         no_restore()
     }
 
     /// Replaces a volume of a stopped container with a tree, and moves the old one to `aside`. False if it has no such volume.
-    #[doc(hidden)]
     fn exchange_volume(
         &self,
         _container: ContainerId,
@@ -401,7 +384,6 @@ pub trait ProtectionOps: Send + Sync + Debug {
     }
 
     /// Copies the specification of a stopped container, and the files that would not outlive it, into a new directory.
-    #[doc(hidden)]
     fn copy_aside(&self, _container: ContainerId, _to: PathBuf) -> Answer<'_, ()> {
         no_restore()
     }
@@ -462,7 +444,6 @@ pub trait NetworkOps: Send + Sync + Debug {
     fn route(&self, address: Address, next_hop: NextHop) -> Answer<'_, ()>;
 
     /// Sends copies of the packets that are held for an address, until it has a next hop again.
-    #[doc(hidden)]
     fn send_ahead(&self, _address: Address, _sink: crate::network::PacketSink) -> Answer<'_, ()> {
         Box::pin(std::future::ready(Ok(())))
     }

@@ -75,7 +75,6 @@ pub enum State {
 
 impl State {
     /// Whether a member of a group runs, and each of the others runs or has exited.
-    #[doc(hidden)]
     pub fn are_up(members: &[Self]) -> bool {
         members.contains(&Self::Running) && members.iter().all(|one| matches!(one, Self::Running | Self::Ended { .. }))
     }

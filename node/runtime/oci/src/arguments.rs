@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, Parser, Subcommand};
 
-#[doc(hidden)]
 pub use crate::compat::arguments::*;
 
 /// A runc command that this runtime may handle itself.

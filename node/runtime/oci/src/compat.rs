@@ -1,5 +1,4 @@
 //! Public paths of the first release. Each submodule is re-exported by the module that had these names.
-#![allow(missing_docs)] // hidden from the documentation
 
 pub mod arguments {
     pub use crate::arguments::{CreateArgs as Asked, StartArgs as Made};

@@ -20,7 +20,6 @@ use rustix::fs::{Mode, OFlags, ResolveFlags, openat2};
 
 use crate::masked;
 
-#[doc(hidden)]
 pub use crate::compat::external::*;
 
 /// The maximum number of rounds, 1 ms apart, in which the processes of a cgroup are listed and killed.
@@ -200,7 +199,6 @@ impl ContainerView {
     }
 
     /// A mount that the bundle does not ask for, and that no restore would therefore find.
-    #[doc(hidden)]
     #[must_use]
     pub fn unlisted_mount(&self, spec: &Spec) -> Option<PathBuf> {
         let listed = of_kind(spec, |_| true).map(|mount| self.resolve(mount.destination()));

@@ -123,7 +123,6 @@ pub fn apply(marker: &Path) -> io::Result<()> {
 ///
 /// # Errors
 /// If `nft` fails.
-#[doc(hidden)]
 pub fn limit_arp(address: Ipv4Addr, deadline: Option<Deadline>) -> io::Result<()> {
     let table = format!("arp godwit-fence-{address}");
     let Some(deadline) = deadline else { return nft(&format!("table {table}\ndelete table {table}\n")) };

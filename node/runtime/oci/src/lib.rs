@@ -30,40 +30,33 @@
 
 pub mod anchor;
 pub mod arguments;
-#[doc(hidden)]
 pub mod baseline;
 pub mod cli;
 mod clock;
 pub mod cni;
 mod compat;
 mod confinement;
-#[doc(hidden)]
 pub mod devices;
 pub mod external;
 pub mod fence;
 pub mod foreign;
 pub mod holder;
-#[doc(hidden)]
 pub mod host_programs;
 mod jail;
-#[doc(hidden)]
 pub mod lan;
 mod likeness;
 pub mod link;
 pub mod masked;
-#[doc(hidden)]
 pub mod member;
 pub mod mounts;
 pub mod pod;
 mod pod_process;
 pub mod quota;
-#[doc(hidden)]
 pub mod remount;
 pub mod restore;
 pub mod settings;
 pub mod state;
 pub mod synced;
-#[doc(hidden)]
 pub mod verifier;
 
 use std::time::Duration;
@@ -83,12 +76,10 @@ pub const AWAITED: &str = "entering.json";
 
 /// A file that exists in the handoff directory if the images may never come, as for a sleeper. The engine's `start` then returns at
 /// once, so that the engine does not keep the container locked, and [`COMING`] does not apply.
-#[doc(hidden)]
 pub const DETACHED: &str = "detached";
 
 /// A file that exists in the handoff directory if the images must pass the [verifier]. The site leaves it empty, and the runtime confirms by
 /// writing to it: a runtime of an earlier release would ignore it.
-#[doc(hidden)]
 pub const VERIFY: &str = "verify";
 
 /// A file in the handoff directory that the runtime locks with flock(2) until the container runs or the restore has failed.

@@ -15,7 +15,6 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-#[doc(hidden)]
 pub use crate::compat::link::*;
 
 /// The limit on a message's length in bytes; generous, since a path has at most 4 KiB.

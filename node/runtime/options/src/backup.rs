@@ -74,21 +74,18 @@ impl fmt::Display for BackupSchedule {
 
 impl BackupSchedule {
     /// The schedule in a container's attributes, with its calendar.
-    #[doc(hidden)]
     #[must_use]
     pub fn of(attributes: &Attributes) -> Option<Self> {
         Some(Self { calendar: attributes.get().unwrap_or_default(), ..attributes.get::<Self>()? })
     }
 
     /// Makes a schedule daily that has a time of day and no interval.
-    #[doc(hidden)]
     pub fn complete(&mut self) {
         if self.every_ms.0 == 0 && self.calendar.at.is_some() {
             self.every_ms = Millis(DAY_MS);
         }
     }
 
-    #[doc(hidden)]
     pub fn check(&self) -> Result<(), String> {
         if self.every_ms < EVERY_MIN {
             Err("a schedule of backups needs an interval of at least 10 s, such as `--backup-every 6h`".to_owned())

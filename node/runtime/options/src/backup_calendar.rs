@@ -48,7 +48,6 @@ impl Tag for BackupCalendar {
 }
 
 impl BackupCalendar {
-    #[doc(hidden)]
     #[must_use]
     pub fn is_unset(&self) -> bool {
         *self == Self::default()
@@ -111,7 +110,6 @@ fn date_of(time: Time, zone: &TimeZone) -> Option<Date> {
 
 impl BackupSchedule {
     /// The time of the next backup, after the `last` one, at a site that has known the schedule since `since`.
-    #[doc(hidden)]
     #[must_use]
     pub fn next_due(&self, last: Option<Time>, since: Time, now: Time) -> Time {
         match last {
@@ -126,7 +124,6 @@ impl BackupSchedule {
     }
 
     /// The indexes of the backups that no rule keeps. `taken` has their times, the newest first. The first one always stays.
-    #[doc(hidden)]
     #[must_use]
     pub fn expired(&self, taken: &[Time]) -> Vec<usize> {
         let BackupCalendar { keep_daily, keep_weekly, keep_monthly, .. } = self.calendar;

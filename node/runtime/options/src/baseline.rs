@@ -26,13 +26,11 @@ pub enum BaselineChoice {
 }
 
 impl BaselineChoice {
-    #[doc(hidden)]
     pub fn parse(text: &str) -> Result<Self, &'static str> {
         Self::from_str(text, false).map_err(|_| "expected x86-64-v2, x86-64-v3, mesh or host")
     }
 
     /// The baseline that it stands for; none for `host`.
-    #[doc(hidden)]
     pub fn resolve(self, of_mesh: impl FnOnce() -> Baseline) -> Option<Baseline> {
         match self {
             Self::V2 => Some(Baseline::v2()),
@@ -43,7 +41,6 @@ impl BaselineChoice {
     }
 
     /// Checks that a machine can start a container with it.
-    #[doc(hidden)]
     pub fn check(self, machine: &Machine) -> Result<(), Misfit> {
         self.resolve(|| Baseline::shared_by(machine, [])).map_or(Ok(()), |it| machine.needs_under(it).map(drop))
     }

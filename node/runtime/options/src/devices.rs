@@ -47,7 +47,6 @@ impl From<Portion> for DeviceShare {
 }
 
 impl DeviceShare {
-    #[doc(hidden)]
     pub fn check(self, has_devices: bool) -> Result<(), String> {
         match self.share_m {
             1_001.. => Err("a share of a device is at most 1, the whole device".to_owned()),
@@ -61,7 +60,6 @@ impl MoveHooks {
     /// The target waits two minutes for the freeze.
     const TIMEOUT_MAX: Millis = Millis(60_000);
 
-    #[doc(hidden)]
     pub const fn is_empty(&self) -> bool {
         self.before_move.is_empty() && self.after_move.is_empty()
     }
@@ -70,13 +68,11 @@ impl MoveHooks {
         *self == Self::default()
     }
 
-    #[doc(hidden)]
     pub fn timeout(&self) -> Millis {
         self.timeout_ms.unwrap_or(Millis(30_000))
     }
 
     /// The words of a hook that is written as in a Dockerfile: a JSON list, or else a line for the shell. An empty text has none.
-    #[doc(hidden)]
     pub fn words(text: &str) -> Vec<String> {
         let shell = || ["/bin/sh", "-c", text].map(str::to_owned).into();
         if text.trim().is_empty() { Vec::new() } else { serde_json::from_str(text).unwrap_or_else(|_| shell()) }
@@ -90,7 +86,6 @@ pub fn is_device_kind(text: &str) -> bool {
 
 impl HostAccess {
     /// All devices of a container with these options and so many GPUs.
-    #[doc(hidden)]
     pub fn device_needs(&self, gpus: u16) -> DeviceNeeds {
         let others = self.device_kinds.iter().map(|(kind, count)| (Text::clipped(kind), *count));
         let kinds = List::first(DeviceNeeds::gpus(gpus).kinds.into_inner().into_iter().chain(others));
@@ -98,7 +93,6 @@ impl HostAccess {
     }
 
     /// The ledger's attributes for these options. Whole GPUs need none.
-    #[doc(hidden)]
     pub fn move_attributes(&self, gpus: u16) -> (Option<DeviceNeeds>, Option<Hooked>, Option<MayRestart>) {
         (
             Some(self.device_needs(gpus)).filter(|needs| *needs != DeviceNeeds::gpus(gpus)),
@@ -107,7 +101,6 @@ impl HostAccess {
         )
     }
 
-    #[doc(hidden)]
     pub fn check_devices(&self, gpus: u16) -> Result<(), String> {
         if let Some(kind) = self.device_kinds.keys().find(|kind| !is_device_kind(kind) || *kind == GPU) {
             return Err(format!(

@@ -35,7 +35,6 @@ impl fmt::Debug for ConfigDirectory {
 
 impl crate::RunOptions {
     /// The path and the Base64 content of each file, and then of each directory, that the specification carries.
-    #[doc(hidden)]
     pub fn carried(&self) -> impl Iterator<Item = (&String, &String)> {
         let directories = self.host.directories.iter().map(|one| (&one.path, &one.content));
         self.files.iter().map(|file| (&file.path, &file.content)).chain(directories)

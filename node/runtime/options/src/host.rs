@@ -71,7 +71,6 @@ pub struct HostAccess {
 }
 
 /// All fields of a [`HostAccess`]. Another crate destructures this without `..`, so that it must handle each new option.
-#[doc(hidden)]
 pub struct HostFields<'a> {
     pub binds: &'a Vec<HostBind>,
     pub devices: &'a Vec<HostDevice>,
@@ -172,7 +171,6 @@ impl HostBind {
     }
 
     /// Whether a missing source is created. A directory in a socket's place would keep its server from starting.
-    #[doc(hidden)]
     pub fn creates_source(&self) -> bool {
         self.create && Path::new(&self.source).extension().is_none_or(|extension| extension != "sock")
     }
@@ -189,7 +187,6 @@ impl HostDevice {
 
 impl HostNamespace {
     /// Its type in an OCI configuration.
-    #[doc(hidden)]
     pub const fn name(self) -> &'static str {
         match self {
             Self::Network => "network",
@@ -202,11 +199,9 @@ impl HostNamespace {
 }
 
 impl SecurityLayer {
-    #[doc(hidden)]
     pub const ALL: [Self; 4] = [Self::Seccomp, Self::AppArmor, Self::Label, Self::SystemPaths];
 
     /// The `--security-opt` that turns it off.
-    #[doc(hidden)]
     pub const fn option(self) -> &'static str {
         match self {
             Self::Seccomp => "seccomp=unconfined",
@@ -231,7 +226,6 @@ fn is_access(text: &str) -> bool {
 }
 
 impl HostAccess {
-    #[doc(hidden)]
     #[must_use]
     pub fn fields(&self) -> HostFields<'_> {
         let Self {
@@ -280,18 +274,15 @@ impl HostAccess {
         *self == Self::default()
     }
 
-    #[doc(hidden)]
     pub fn shares(&self, namespace: HostNamespace) -> bool {
         self.namespaces.contains(&namespace)
     }
 
-    #[doc(hidden)]
     pub fn binds_at(&self, target: &str) -> bool {
         self.binds.iter().any(|bind| bind.target == target)
     }
 
     /// A noun phrase for each access, such as "the device /dev/ttyUSB0".
-    #[doc(hidden)]
     pub fn reasons(&self) -> Vec<String> {
         let Self {
             binds,

@@ -1,7 +1,4 @@
 //! The options of `docker run` that travel with a container, and the rules that both the API and the runtime enforce for them.
-//!
-//! This crate is internal, and may change in any release. Programs use the paths that the crate `godwit` re-exports.
-#![allow(missing_docs)] // Many items are public only for the other internal crates.
 
 mod backup;
 mod backup_calendar;
@@ -23,9 +20,7 @@ mod refusal;
 mod schedule;
 mod sleep;
 mod surroundings;
-#[doc(hidden)]
 pub mod sysctl;
-#[doc(hidden)]
 pub mod volume;
 mod volumes;
 
@@ -196,7 +191,6 @@ impl GroupOptions {
         Self { name, network, provides_network: false, ipc: None, provides_ipc: false }
     }
 
-    #[doc(hidden)]
     pub const fn shares_ipc(&self) -> bool {
         self.provides_ipc || self.ipc.is_some()
     }
@@ -399,11 +393,9 @@ pub fn is_name(name: &str) -> bool {
 
 impl RunOptions {
     /// The stop timeout of a container that sets none, as with Docker.
-    #[doc(hidden)]
     pub const STOP_TIMEOUT_S: u16 = 10;
 
     /// The longest stop timeout: half of the time for which an engine's answer is awaited.
-    #[doc(hidden)]
     pub const STOP_TIMEOUT_MAX_S: u16 = 1800;
 
     /// Whether no option is set. A site of the first release can run such a container.

@@ -34,7 +34,6 @@ pub fn project_network(project: &str) -> String {
 
 impl NetworkOptions {
     /// Gives a copy networks of its own, so that it does not find the original's database. An external one may have been internal.
-    #[doc(hidden)]
     pub fn separate_networks(&mut self, copy: &str) {
         for (name, attachment) in std::mem::take(&mut self.networks) {
             if name == DEFAULT_NETWORK {

@@ -90,7 +90,6 @@ pub struct AnyPort {
 }
 
 impl AnyPort {
-    #[doc(hidden)]
     #[must_use]
     pub fn from_fields(container: u16, udp: bool, among: Option<[u16; 2]>, address: Option<IpAddr>) -> Self {
         Self { container, udp, among, address }
@@ -110,28 +109,24 @@ impl NetworkOptions {
     }
 
     /// The addresses that any port is limited to.
-    #[doc(hidden)]
     pub fn bound_addresses(&self) -> BTreeSet<IpAddr> {
         let chosen = self.any_ports.iter().filter_map(|port| port.address);
         self.port_addresses.values().flatten().copied().chain(chosen).collect()
     }
 
     /// A note for whoever deploys a port with an IPv6 address.
-    #[doc(hidden)]
     pub fn ipv6_note(&self) -> Option<&'static str> {
         (self.bound_addresses().iter().any(IpAddr::is_ipv6))
             .then_some("a port answers at an IPv6 address only with Docker, and outside a shared network")
     }
 
     /// Each further name in `/etc/hosts`, with its address.
-    #[doc(hidden)]
     pub fn hosts(&self, gateway: Ipv4Addr) -> impl Iterator<Item = (&str, IpAddr)> {
         let entries = self.extra_hosts.iter().filter_map(|entry| entry.split_once('='));
         entries.map(move |(name, address)| (name, address.parse().unwrap_or(gateway.into())))
     }
 
     /// The lines to append to `/etc/resolv.conf`, in which the last `search` counts.
-    #[doc(hidden)]
     pub fn resolver_lines(&self) -> String {
         let lines = [("search", &self.dns_search), ("options", &self.dns_options)];
         let given = lines.into_iter().filter(|(_, words)| !words.is_empty());
@@ -139,7 +134,6 @@ impl NetworkOptions {
     }
 
     /// Whether the host port with this key answers at the entry sites.
-    #[doc(hidden)]
     pub fn is_entry(&self, key: &str) -> bool {
         !self.entry_sites.is_empty() && !self.port_addresses.contains_key(key)
     }

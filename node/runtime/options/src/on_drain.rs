@@ -34,7 +34,6 @@ impl RunOptions {
     }
 
     /// The ledger's attribute, if the container allows a restart. A Pod cannot.
-    #[doc(hidden)]
     pub fn restart_on_drain(&self) -> Option<RestartOnDrain> {
         (self.on_drain() == Ok(OnDrain::Restart) && self.pod.is_none()).then_some(RestartOnDrain)
     }

@@ -14,7 +14,6 @@ pub fn is_claim_volume(name: &str) -> bool {
 
 impl RunOptions {
     /// Gives a Pod's member the volume of a claim that it mounts.
-    #[doc(hidden)]
     pub fn add_claim(&mut self, claim: &str, volume: &str) {
         if let Some(member) = &mut self.pod_member {
             member.claims.insert(claim.to_owned(), volume.to_owned());

@@ -57,7 +57,6 @@ pub struct PodContainer {
 }
 
 impl PodContainer {
-    #[doc(hidden)]
     #[must_use]
     pub fn from_fields(name: String, mesh_name: String, role: godwit_kube::Role) -> Self {
         Self { name, mesh_name, role }

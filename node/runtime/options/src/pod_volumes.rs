@@ -55,22 +55,18 @@ pub struct PodMount {
 
 impl PodVolumes {
     /// The size of a volume in [`Self::in_memory`] that has no `sizeLimit`, and the largest that needs no privilege.
-    #[doc(hidden)]
     pub const SMALL_BYTES: u64 = 64 << 20;
 
-    #[doc(hidden)]
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }
 
     /// The path of an `emptyDir` among a container's volumes.
-    #[doc(hidden)]
     pub fn empty_dir_path(name: &str) -> String {
         format!("{EMPTY_DIRS}{name}")
     }
 
     /// Whether its volumes in memory need a privilege: the files that arrive in them count towards no memory limit.
-    #[doc(hidden)]
     pub fn shares_much_memory(&self) -> bool {
         self.in_memory.len() > SMALL_MAX || self.in_memory.values().any(|size| *size > Self::SMALL_BYTES)
     }
@@ -103,19 +99,16 @@ impl PodVolumes {
 }
 
 impl RunOptions {
-    #[doc(hidden)]
     pub fn pod_volumes(&self) -> Option<&PodVolumes> {
         self.pod_member.as_ref().map(|member| &member.volumes)
     }
 
     /// The name of the `emptyDir` that is the container's volume at this path.
-    #[doc(hidden)]
     pub fn empty_dir_at<'a>(&self, at: &'a str) -> Option<&'a str> {
         at.strip_prefix(EMPTY_DIRS).filter(|name| self.pod_member.is_some() && is_name(name))
     }
 
     /// The path of a mount's source among the container's volumes.
-    #[doc(hidden)]
     pub fn source_path(&self, mount: &PodMount) -> Option<String> {
         if !mount.is_claim {
             return Some(PodVolumes::empty_dir_path(&mount.source));

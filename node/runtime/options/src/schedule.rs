@@ -62,7 +62,6 @@ impl JobSchedule {
     }
 
     /// The first of its times after `time`; none if the schedule is invalid.
-    #[doc(hidden)]
     pub fn next_after(&self, time: Time) -> Option<Time> {
         let (cron, zone) = self.parts().ok()?;
         let from = ZonedDateTime::new(Timestamp::from_second((time.0 / 1000).try_into().ok()?).ok()?, zone);
@@ -70,7 +69,6 @@ impl JobSchedule {
     }
 
     /// Whether it has a step without a range, such as `0/15`. A site of 0.3.0 cannot read that.
-    #[doc(hidden)]
     pub fn has_open_step(&self) -> bool {
         self.parse_with(false).is_err() && self.parts().is_ok()
     }
@@ -114,7 +112,6 @@ pub(crate) fn zone_named(name: &str) -> Option<TimeZone> {
 
 impl RunOptions {
     /// The label of a project's service for whose completion another one waits. A reboot does not repeat it once it has completed.
-    #[doc(hidden)]
     pub const ONE_SHOT: &str = "godwit.compose.one-shot";
 
     pub(super) fn check_schedule(&self) -> Result<(), String> {

@@ -20,17 +20,13 @@ impl Tag for SleepAfter {
 
 impl SleepAfter {
     /// A site looks at its containers' traffic once a second.
-    #[doc(hidden)]
     pub const LEAST: Self = Self(1_000);
     /// The time for a client's own member, unless its fleet has another: longer than a tunnel or a restart of the client takes.
-    #[doc(hidden)]
     pub const OF_CLIENTS: Self = Self(60_000);
     /// The time of a container that sleeps only on command.
-    #[doc(hidden)]
     pub const NEVER: Self = Self(0);
 
     /// The time, unless it never sleeps by itself.
-    #[doc(hidden)]
     pub fn span(self) -> Option<Millis> {
         (self != Self::NEVER).then_some(Millis(self.0))
     }
@@ -38,7 +34,6 @@ impl SleepAfter {
 
 impl RunOptions {
     /// The reason why a container with these options cannot sleep, to follow "because".
-    #[doc(hidden)]
     pub fn sleep_obstacle(&self, is_stateless: bool) -> Option<String> {
         if self.pod.is_some() {
             Some("it belongs to a Pod".to_owned())

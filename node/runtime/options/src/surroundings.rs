@@ -4,7 +4,6 @@ use super::{HostNamespace, RunOptions, capability_names, is_name, sysctl};
 
 impl RunOptions {
     /// A noun phrase for each option that ties the container to its first site.
-    #[doc(hidden)]
     pub fn pin_reasons(&self) -> Vec<String> {
         let addresses = self.network.bound_addresses().into_iter().filter(|address| !address.is_loopback());
         (self.host.reasons().into_iter())
@@ -14,14 +13,12 @@ impl RunOptions {
     }
 
     /// The reason why the container cannot leave its first site, as a clause; none if it can.
-    #[doc(hidden)]
     pub fn pinned_because(&self) -> Option<String> {
         let reasons = self.pin_reasons();
         (!reasons.is_empty()).then(|| format!("it uses {}", reasons.join(", ")))
     }
 
     /// A note for whoever deploys a container that could move but for its added capabilities.
-    #[doc(hidden)]
     pub fn capability_note(&self) -> Option<String> {
         let names = capability_names(self.added_capabilities().0).join(", ");
         (!names.is_empty() && self.pin_reasons().is_empty()).then(|| {
@@ -33,14 +30,12 @@ impl RunOptions {
     }
 
     /// Whether the container has an interface with its mesh address.
-    #[doc(hidden)]
     pub fn has_mesh_network(&self) -> bool {
         !self.network.disabled && !self.host.shares(HostNamespace::Network)
     }
 
     /// Whether it has host access, network options, sysctls, added groups or a stop timeout. Neither a Pod nor a release
     /// without rules 3 can have those.
-    #[doc(hidden)]
     pub fn shapes_surroundings(&self) -> bool {
         let host = super::HostAccess { hooks: Default::default(), ..self.host.clone() };
         !(host.is_empty() && self.network.is_empty() && self.sysctls.is_empty() && self.group_add.is_empty())
@@ -48,7 +43,6 @@ impl RunOptions {
     }
 
     /// Checks the options against the keys of the container's host ports.
-    #[doc(hidden)]
     pub fn check_ports(&self, published: &[String]) -> Result<(), String> {
         if !self.has_mesh_network() && published.len() + self.network.any_ports.len() > 0 {
             return Err("a container on the network `host` or `none` cannot publish ports".to_owned());

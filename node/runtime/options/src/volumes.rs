@@ -49,7 +49,6 @@ pub fn is_unnamed_of(prefix: &str, volume: &str) -> bool {
 }
 
 impl VolumeMount {
-    #[doc(hidden)]
     pub fn new(volume: &str, path: &str, read_only: bool) -> Self {
         Self { volume: volume.to_owned(), path: path.to_owned(), read_only, file: false }
     }
@@ -57,13 +56,11 @@ impl VolumeMount {
 
 impl RunOptions {
     /// The prefix under which a site keeps the anonymous volumes that an update of this container drops.
-    #[doc(hidden)]
     pub fn unnamed_prefix(&self, name: &str, container: ContainerId) -> String {
         self.volume_prefix.clone().unwrap_or_else(|| format!("{name:.40}.{}", container.short()))
     }
 
     /// Adds a mount, in the released form if that can express it. A new volume gets the image's files unless `no_copy` is set.
-    #[doc(hidden)]
     pub fn mount_volume(&mut self, mount: VolumeMount, no_copy: bool) {
         let is_unfilled = no_copy || is_path_volume(&mount.volume);
         match self.named_volumes.get(&mount.volume) {
@@ -86,7 +83,6 @@ impl RunOptions {
     }
 
     /// Each path at which the container sees a named volume, with the volume's name.
-    #[doc(hidden)]
     pub fn mounted_volumes(&self) -> impl Iterator<Item = (&String, &String)> {
         let plain = self.named_volumes.iter().filter(|(name, _)| !self.is_remounted(name));
         plain.map(|(name, path)| (path, name)).chain(self.volume_mounts.iter().map(|one| (&one.path, &one.volume)))
@@ -107,7 +103,6 @@ impl RunOptions {
 
     /// Parts a copy of a container from the original's volumes. Returns the paths of those that lose their names; the ones in
     /// `volume_mounts` need a name, and get a new one.
-    #[doc(hidden)]
     pub fn separate_volumes(&mut self, container: &str) -> Vec<String> {
         let named = std::mem::take(&mut self.named_volumes).into_iter();
         let (remounted, plain): (Vec<_>, Vec<_>) = named.partition(|(name, _)| self.is_remounted(name));
@@ -121,7 +116,6 @@ impl RunOptions {
     }
 
     /// Gives a named volume another name, with the same mounts.
-    #[doc(hidden)]
     pub fn rename_volume(&mut self, old: &str, new: &str) {
         if let Some(at) = self.named_volumes.remove(old) {
             self.named_volumes.insert(new.to_owned(), at);
@@ -130,7 +124,6 @@ impl RunOptions {
     }
 
     /// The list for the OCI runtime.
-    #[doc(hidden)]
     pub fn remounts(&self) -> Vec<Remount> {
         let remount = |mount: &VolumeMount| {
             let part = match (is_path_volume(&mount.volume), mount.file) {

@@ -59,7 +59,6 @@ pub(super) fn former_grants(layers: &Layers) -> FormerGrants {
 
 impl Config {
     /// The settings for containers that name no limits, as they apply under these rules.
-    #[doc(hidden)]
     pub fn default_limits(&self, rules: u16) -> DefaultLimitsView {
         let (guest_cpu_m, guest_memory_bytes) = self.admission.guest_ceiling;
         DefaultLimitsView { none: rules >= RECOVERY_RULES, guest_cpu_m, guest_memory_bytes }

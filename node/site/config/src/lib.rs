@@ -2,9 +2,6 @@
 //! TOML file. A setting has one name everywhere: `gossip_ms`, `GODWIT_GOSSIP_MS`, `--set gossip_ms=5000`.
 //!
 //! Invariant: an invalid setting stops the program at start, with an error that names its source, its key and a remedy.
-//!
-//! This crate is internal, and may change in any release. Programs use the paths that the crate `godwit` re-exports.
-#![allow(missing_docs)] // Many items are public only for the other internal crates.
 
 mod access;
 mod admission;
@@ -85,10 +82,8 @@ pub struct Config {
     /// The address of the HTTP ingress for services.
     pub ingress: Option<SocketAddr>,
     /// The addresses at which the site answers `NAME.godwit` for its host and its LAN.
-    #[doc(hidden)]
     pub dns_listen: Vec<std::net::SocketAddrV4>,
     /// Whether the LAN has a route to the containers' addresses.
-    #[doc(hidden)]
     pub dns_routed: bool,
     /// How containers follow their clients.
     pub mobility: Mobility,
@@ -101,89 +96,66 @@ pub struct Config {
     /// The largest image archive that the API accepts, in bytes.
     pub upload_limit: u64,
     /// The disk space of each tenant and each other operator, in bytes; zero is no limit.
-    #[doc(hidden)]
     pub guest_disk: u64,
     /// Whether `guest_disk_mb` is set. The default spares some containers, and a chosen limit none.
     pub is_guest_disk_chosen: bool,
     /// The disk space that is set aside for the ledger, in bytes.
-    #[doc(hidden)]
     pub ledger_reserve: u64,
     /// The size of pulled, received and cached images above which unneeded ones are collected, in bytes.
-    #[doc(hidden)]
     pub image_limit: Option<u64>,
     /// The free disk space below which unneeded images are collected, in bytes.
-    #[doc(hidden)]
     pub image_min_free: u64,
     /// The time between two checks of a backup store; none: this site checks no store.
-    #[doc(hidden)]
     pub backup_check_every: Option<Millis>,
     /// The MiB of a store's data that a check reads.
-    #[doc(hidden)]
     pub backup_check_mb: u64,
     /// How many of the newest blocks are kept; none: all.
     pub retain: Option<u64>,
     /// Whether a seat makes the site an archive, which keeps all blocks whatever `retain` is.
     pub validators_retain_all: bool,
     /// The bound of the ledger's store.
-    #[doc(hidden)]
     pub ledger_limit: LedgerLimit,
     /// Whether `godwit health` fails in a mesh without an archive.
-    #[doc(hidden)]
     pub expect_archive: bool,
     /// The container engine.
     pub engine: EngineKind,
     /// The CRIU program: a path, or a name to look up in `PATH`.
     pub criu: PathBuf,
     /// Whether every move from this site is forced.
-    #[doc(hidden)]
     pub force_moves: bool,
     /// Whether this site consents to early handoffs.
-    #[doc(hidden)]
     pub early_handoffs: bool,
     /// The most sleeping containers that are kept ready for their restore.
-    #[doc(hidden)]
     pub ready_sleepers: usize,
     /// Whether a vehicle, an overload or a return may take a container to a site from which it could not come back.
-    #[doc(hidden)]
     pub one_way_moves: bool,
     /// Whether the containers that a drain moves away come back afterwards.
-    #[doc(hidden)]
     pub return_after_drain: bool,
     /// The baseline of the containers that start here and name none.
-    #[doc(hidden)]
     pub baseline: godwit_options::BaselineChoice,
     /// Whether containers' packets never take a direct route.
-    #[doc(hidden)]
     pub force_tunnel: bool,
     /// The limit of all transfers together, in bytes a second.
-    #[doc(hidden)]
     pub transfer_limit: Option<NonZeroU64>,
     /// Whether the site measures the links from other sites before any transfer has.
-    #[doc(hidden)]
     pub link_probes: bool,
     /// The factor for all deadlines. `patience` and `offer_window` already include it.
     pub deadline_scale: u32,
     /// Whether containers are started again after a reboot.
     pub revive: bool,
     /// Whether that happens without a quorum too.
-    #[doc(hidden)]
     pub revive_alone: bool,
     /// The deadline of the drain at a shutdown; zero for no drain.
-    #[doc(hidden)]
     pub shutdown_drain: Millis,
     /// Whether containers sleep through a shutdown of the machine.
-    #[doc(hidden)]
     pub sleep_on_shutdown: bool,
     /// The time for which the volumes of a former client's member are kept; none is for ever.
-    #[doc(hidden)]
     pub keep_client_volumes: Option<Millis>,
     /// Whether the mesh may give this site a validator's seat by itself.
-    #[doc(hidden)]
     pub vote: bool,
     /// The operators whose proposals and commands this site obeys, beside the author of its own mandate.
     pub operators: Vec<OperatorId>,
     /// The sites whose checkpoints this site verifies.
-    #[doc(hidden)]
     pub verification: godwit_protocol::hosting::Verification,
     /// The sites whose checkpoints this site restores; all if absent.
     pub restore_from: Option<std::collections::BTreeSet<godwit_protocol::SiteId>>,

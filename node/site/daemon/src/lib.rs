@@ -2,16 +2,12 @@
 //!
 //! Its modules form floors, and each imports only from the floors below. `docs/architecture.md` describes them, and
 //! `tests/local/layout.rs` enforces them.
-//!
-//! This crate is internal, and may change in any release. Programs use the paths that the crate `godwit` re-exports.
-#![allow(missing_docs)] // Many items are public only for the other internal crates.
 
 mod access;
 mod activity;
 mod admission;
 mod advice;
 mod backups;
-#[doc(hidden)]
 pub mod checkpoint_space;
 mod clients;
 mod commands;
@@ -41,7 +37,6 @@ mod load;
 mod loop_core;
 mod membership;
 mod mesh_clock;
-#[doc(hidden)]
 pub mod metrics;
 pub mod observer;
 mod offline;

@@ -34,7 +34,6 @@ pub struct AbandonArgs {
     #[arg(long)]
     pub force: bool,
     #[command(flatten)]
-    #[allow(missing_docs)]
     pub delivery: Delivery,
 }
 

@@ -48,7 +48,6 @@ Exits with 1 if a block is bad or the copy has lost blocks. Otherwise it prints 
 Pass the height and tip as `--checkpoint` to a later audit to skip the certificates up to that block.
 It also exits with 1 at a recovery of a lost quorum, unless `--accept-recovery` has the hash that it prints.")]
 #[command(group = clap::ArgGroup::new("details").multiple(true), mut_arg("since", |arg| arg.requires("details")), mut_arg("until", |arg| arg.requires("details")))]
-#[allow(missing_docs)] // flattened fields have no help
 pub struct AuditArgs {
     #[command(flatten)]
     pub source: SourceArgs,

@@ -38,7 +38,6 @@ const VOUCH_EVERY: Millis = Millis(4_000);
 
 /// `godwit client`.
 #[derive(Debug, Subcommand)]
-#[allow(missing_docs)]
 pub enum ClientCommand {
     /// Create a client key and print its id, for `godwit deploy --client`
     #[command(after_help = "Examples:\n  godwit client init --key car-7.key")]
@@ -80,7 +79,6 @@ Name a site that is not in the genesis by its full id, which `godwit member list
 
 /// `godwit client report`.
 #[derive(Args, Debug)]
-#[allow(missing_docs)]
 pub struct ReportArgs {
     /// The client's key file
     #[arg(long, value_name = "FILE", default_value = "client.key")]

@@ -15,7 +15,6 @@ use crate::cli::settings::{SettingArgs, load};
 Examples:
   godwit config
   godwit config --example > /etc/godwit/godwit.toml")]
-#[allow(missing_docs)] // flattened fields have no help
 pub struct ConfigArgs {
     /// Print a configuration file with every setting commented out at its default
     #[arg(long)]

@@ -19,7 +19,6 @@ Examples:
   godwit doctor --json | jq '.[] | select(.verdict == \"fail\")'
 
 Prints a remedy for each failure. Exits with 1 if a check fails.")]
-#[allow(missing_docs)] // flattened fields have no help
 pub struct DoctorArgs {
     /// First register Godwit's OCI runtime and enable live-restore in /etc/docker/daemon.json; for the runc engine,
     /// install the systemd drop-in; for Kubernetes, fetch the site's credentials and add containerd's runtime handler

@@ -30,7 +30,6 @@ Examples:
 
 The export is not verified: run `godwit audit` first. It ends with an error at a recovery of a lost quorum, unless
 `--accept-recovery` has the hash that it prints.")]
-#[allow(missing_docs)] // flattened fields have no help
 pub struct ExportArgs {
     #[command(flatten)]
     pub source: SourceArgs,

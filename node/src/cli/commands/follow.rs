@@ -25,7 +25,6 @@ Examples:
 
 The validators must admit the observer's member line first: see `godwit member --help`. It needs no container engine.
 Ctrl-C stops it, and so does a recovery of a lost quorum, unless `--accept-recovery` has the hash that it prints.")]
-#[allow(missing_docs)] // flattened fields have no help
 pub struct FollowArgs {
     /// Exit once the block at this height is stored
     #[arg(long, value_name = "HEIGHT")]

@@ -43,7 +43,6 @@ n validators tolerate fewer than n/3 that crash or lie, so four tolerate one. A 
 
 /// `godwit genesis create`.
 #[derive(Args, Debug)]
-#[allow(missing_docs)]
 pub struct CreateArgs {
     /// Files with member lines, the lines themselves, or - for standard input
     #[arg(required = true, value_name = "MEMBER")]

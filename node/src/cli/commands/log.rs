@@ -23,7 +23,6 @@ Examples:
   godwit log --container web --since 24h
 
 With a filter or `--all` it lists records in place of blocks, also in JSON.")]
-#[allow(missing_docs)] // flattened fields have no help
 pub struct LogArgs {
     /// The first height to print [default: show the newest blocks]
     #[arg(long, value_name = "HEIGHT", conflicts_with_all = FILTERS)]

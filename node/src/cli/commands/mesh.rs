@@ -37,7 +37,6 @@ pub struct UpgradeArgs {
     #[arg(long)]
     pub force: bool,
     #[command(flatten)]
-    #[allow(missing_docs)]
     pub delivery: Delivery,
 }
 
@@ -60,7 +59,6 @@ Examples:
         #[arg(long)]
         force: bool,
         #[command(flatten)]
-        #[allow(missing_docs)]
         delivery: Delivery,
     },
     /// Propose to restore the defaults of parameters, and approve that as this site
@@ -70,7 +68,6 @@ Examples:
         #[arg(required = true, value_name = "KEY", value_parser = removal)]
         keys: Vec<Setting>,
         #[command(flatten)]
-        #[allow(missing_docs)]
         delivery: Delivery,
     },
     /// Approve a proposal as this site, and append it once it has enough approvals
@@ -91,7 +88,6 @@ Examples:
 Correct the validators' clocks first. Records that wait for a block become void, and their sites repeat them.")]
     SetTimeBack {
         #[command(flatten)]
-        #[allow(missing_docs)]
         delivery: Delivery,
     },
 }

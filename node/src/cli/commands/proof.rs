@@ -33,7 +33,6 @@ Examples:
   godwit log
   godwit prove 9c1f > receipt.proof
   godwit prove --dir ./copy-of-faro --genesis genesis.toml --out receipt.proof 9c1f")]
-#[allow(missing_docs)] // flattened fields have no help
 pub struct ProveArgs {
     /// Record id or unique id prefix
     pub record: String,
@@ -127,7 +126,6 @@ Examples:
   godwit verify --mesh 5f0c...e1 receipt.proof
 
 Exits with 1 if the proof is invalid. It also does without `--genesis` or `--mesh`, because anyone can create a mesh for a proof.")]
-#[allow(missing_docs)] // flattened fields have no help
 pub struct VerifyArgs {
     /// The proof file, or - for standard input
     pub file: PathBuf,

@@ -15,7 +15,6 @@ use crate::cli::proposals::Delivery;
 
 /// `godwit reclaim`.
 #[derive(Debug, Subcommand)]
-#[allow(missing_docs)] // fields are documented as the help that they become
 pub enum ReclaimCommand {
     /// Propose to return a container to the source of its handoff
     #[command(after_help = "\
@@ -50,7 +49,6 @@ The container resumes at the source in the state in which it left. The ledger re
 
 /// `godwit reclaim approve`, `submit`.
 #[derive(Args, Debug)]
-#[allow(missing_docs)]
 pub struct ReclaimArgs {
     /// Copies of one proposal, or - for standard input
     #[arg(required = true, value_name = "FILE")]

@@ -15,7 +15,6 @@ use crate::cli::actions;
 
 /// `godwit user`.
 #[derive(Debug, Subcommand)]
-#[allow(missing_docs)] // fields are documented as the help that they become
 pub enum UserCommand {
     /// List this site's users, and the registrations that wait for approval
     #[command(after_help = "Examples:\n  godwit user list")]

@@ -78,7 +78,6 @@ struct Head {
 
 /// The reason why a response is rejected.
 #[derive(Debug, thiserror::Error)]
-#[allow(missing_docs)] // the messages say it
 pub enum BadDirectory {
     #[error("it is truncated")]
     Truncated,

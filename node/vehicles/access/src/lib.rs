@@ -15,7 +15,6 @@ pub mod channel;
 pub mod directory;
 pub mod enrolment;
 pub mod gateway;
-#[doc(hidden)]
 pub mod join;
 pub mod message;
 pub mod packet;

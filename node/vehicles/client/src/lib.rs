@@ -22,11 +22,11 @@
 //!     Ok(())
 //! }
 //! ```
+#![warn(missing_docs)]
 
 pub mod events;
 pub mod files;
 pub mod forward;
-#[doc(hidden)]
 pub mod join;
 pub mod names;
 pub mod netlink;

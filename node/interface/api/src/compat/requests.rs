@@ -77,7 +77,6 @@ impl Adapter {
     }
 }
 
-#[doc(hidden)]
 impl SiteHandle {
     /// Passes each request to `reader` first. Only the requests that it returns are queued for the [`SiteEnd`].
     #[must_use]
@@ -412,7 +411,6 @@ pub enum RevisionRequest {
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Deserialize, utoipa::IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
-#[allow(missing_docs)]
 pub struct RecordFilter {
     pub id: Option<String>,
     pub container: Option<String>,

@@ -40,7 +40,6 @@ fn digest(line: &LogLine) -> Digest {
 
 impl Cursor {
     /// Advances the cursor past a line.
-    #[doc(hidden)]
     pub fn advance(&mut self, line: &LogLine) {
         self.push(digest(line));
     }

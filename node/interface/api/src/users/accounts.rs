@@ -159,7 +159,6 @@ impl Users {
         self.insert(&user.name, Account::new(Rights { role: user.role, tenant: user.tenant }, password)).await
     }
 
-    #[doc(hidden)]
     pub async fn register(&self, from: Option<IpAddr>, login: Login) -> Result<UserView, ApiProblem> {
         if self.0.registration == Registration::Invitation {
             return Err(ApiProblem::new(Kind::Forbidden, "this site takes new users by invitation only")

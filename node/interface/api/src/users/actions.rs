@@ -172,7 +172,6 @@ impl Users {
     }
 
     /// Adds a committed record to the entry that its actor names.
-    #[doc(hidden)]
     pub fn note_record(&self, actor: &Actor, record: RecordId) {
         let _tail = self.0.actions.lock();
         if let Some(mut action) = actor.entry.and_then(|entry| self.action(entry.sequence))

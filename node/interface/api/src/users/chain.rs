@@ -133,30 +133,25 @@ impl Chain {
 
 impl Users {
     /// Whether a head in the ledger covers all completed entries.
-    #[doc(hidden)]
     pub fn is_log_covered(&self) -> bool {
         let chain = &self.0.actions.lock().chain;
         chain.unlinked.is_empty() && self.is_committed(&chain.head)
     }
 
     /// Returns once an entry has been completed since the last call.
-    #[doc(hidden)]
     pub async fn log_has_grown(&self) {
         self.0.logged.notified().await;
     }
 
-    #[doc(hidden)]
     pub fn is_committed(&self, head: &LogHead) -> bool {
         head.links == 0 || self.0.store.get("") == Ok(Some(*head))
     }
 
-    #[doc(hidden)]
     pub fn note_committed(&self, head: &LogHead) -> Result<(), ApiProblem> {
         self.0.store.write_unsynced(Batch::default().put("", head))
     }
 
     /// Links all completed entries. Blocks the thread.
-    #[doc(hidden)]
     pub fn log_head(&self) -> Result<PinnedHead, ApiProblem> {
         let pinned = {
             let mut tail = self.0.actions.lock();
@@ -167,7 +162,6 @@ impl Users {
     }
 
     /// Writes the log up to a head, which the ledger has at `height`. Blocks the thread.
-    #[doc(hidden)]
     pub fn export_log(
         &self,
         (mesh, site_key): (MeshId, &SigningKey),

@@ -104,7 +104,6 @@ impl Users {
     }
 
     /// Resolves once a credential has expired or was revoked, or its user's rights have changed.
-    #[doc(hidden)]
     pub async fn ended(self, key: String, caller: Caller) {
         let mut revoked = self.0.revoked.subscribe();
         while let Ok(Some((credential, _))) = self.holder(&key).map(|found| found.filter(|(_, now)| *now == caller)) {
@@ -197,7 +196,6 @@ impl Users {
     }
 
     /// Ends a session or token, given its key.
-    #[doc(hidden)]
     pub async fn revoke(&self, key: String) -> Result<(), ApiProblem> {
         self.change(move |store| store.write(Batch::default().delete::<Credential>(&key))).await
     }

@@ -89,7 +89,6 @@ impl Users {
     }
 
     /// The damage of a store that does not open; none if it has another reason, such as a full disk or a later release.
-    #[doc(hidden)]
     pub fn damage(directory: &Path) -> Option<String> {
         match Store::verified(directory) {
             Err(store::Unopened::Damaged(why)) => Some(why),

@@ -43,7 +43,6 @@ pub(super) struct Naming {
 
 impl Users {
     /// Has the records that requests cause name their users, as those of `site`.
-    #[doc(hidden)]
     pub fn vouch_as(&self, site: SiteId, is_hashed: bool) {
         self.0.naming.get_or_init(|| Naming { site, is_hashed });
     }
@@ -57,7 +56,6 @@ impl Users {
     }
 
     /// The actor of the records that an entry's request causes.
-    #[doc(hidden)]
     pub fn actor(&self, action: &ActionView, via: Via) -> Option<Actor> {
         let entry = Some(LogEntry { sequence: action.sequence, time: action.time_ms });
         Some(Actor { name: Text::clipped(action.ledger_name.as_ref()?), via, site: self.0.naming.get()?.site, entry })
@@ -76,7 +74,6 @@ impl Users {
     }
 
     /// Also for a user who has been removed.
-    #[doc(hidden)]
     pub fn disclose(&self, user: &str) -> Result<Disclosure, ApiProblem> {
         let user = normal(user);
         let (key, exists) = (self.key_for(&user), self.0.store.get::<Account>(&user)?.is_some());

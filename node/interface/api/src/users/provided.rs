@@ -136,7 +136,6 @@ fn keep_account(store: &Store, name: &str, subject: (String, String), rights: Ri
 
 impl Users {
     /// Puts a provider in force, and ends the sessions of any other.
-    #[doc(hidden)]
     pub async fn set_provider(&self, provider: Option<Provider>) -> Result<(), ApiProblem> {
         let id = provider.as_ref().map(|provider| provider.id);
         *self.0.provided.provider.lock() = provider.map(Arc::new);
@@ -149,7 +148,6 @@ impl Users {
         .await
     }
 
-    #[doc(hidden)]
     pub fn provider(&self) -> Result<Arc<Provider>, ApiProblem> {
         self.0.provided.provider.lock().clone().ok_or_else(|| {
             ApiProblem::new(Kind::NotFound, "this site has no identity provider")

@@ -225,7 +225,6 @@ impl Users {
     }
 
     /// Counts a deployment against a tenant's quota.
-    #[doc(hidden)]
     pub fn claim(&self, name: &str, wanted: QuotaUse) -> Result<Claim, ApiProblem> {
         let Tenant { quota } = tenant(&self.0.store, name)?;
         let mut deploying = self.0.deploying.lock();

@@ -26,7 +26,6 @@ pub struct ActorView {
 
 impl ActorView {
     /// The way in as exports have it, such as `oidc` or `socket:0`.
-    #[doc(hidden)]
     pub fn via_with_uid(&self) -> String {
         self.uid.map_or_else(|| self.via.clone(), |uid| format!("{}:{uid}", self.via))
     }
@@ -44,7 +43,6 @@ pub(crate) const fn via_parts(via: Via) -> (&'static str, Option<u32>) {
 }
 
 impl ActorView {
-    #[doc(hidden)]
     pub fn new(actor: &Actor, site_name: String) -> Self {
         let ((via, uid), entry) = (via_parts(actor.via), actor.entry.map(|entry| entry.sequence));
         Self { user: actor.name.to_string(), via: via.to_owned(), uid, site: actor.site, site_name, entry }
@@ -52,7 +50,6 @@ impl ActorView {
 
     /// Whether a search for a user means this actor. It may have the name as `godwit user list` shows it, or an object's
     /// `NAMESPACE/NAME`.
-    #[doc(hidden)]
     pub fn is(&self, wanted: &str) -> bool {
         let (wanted, user) = (wanted.trim().to_lowercase(), self.user.to_lowercase());
         wanted.trim_matches(['(', ')']) == user.trim_matches(['(', ')'])

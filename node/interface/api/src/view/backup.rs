@@ -34,7 +34,6 @@ pub struct BackupStore {
 
 impl BackupStore {
     /// The keys of `credentials`, of which the first two are required.
-    #[doc(hidden)]
     pub const CREDENTIALS: [&str; 4] =
         ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN", "AWS_DEFAULT_REGION"];
 }

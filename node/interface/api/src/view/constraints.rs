@@ -36,7 +36,6 @@ impl ConstraintsView {
     }
 
     /// Takes the absent fields from `other`.
-    #[doc(hidden)]
     pub fn or(self, other: Self) -> Self {
         let or = |given: Vec<String>, other| if given.is_empty() { other } else { given };
         Self {
@@ -48,7 +47,6 @@ impl ConstraintsView {
     }
 
     /// Whether the given fields of this request are in force already.
-    #[doc(hidden)]
     pub fn describes(&self, present: &Self, sites: &[super::SiteView]) -> bool {
         let same = |given: &[String], present: &[String], names: &dyn Fn(&str, &str) -> bool| match given {
             [] => true,
@@ -67,7 +65,6 @@ impl ConstraintsView {
     }
 
     /// Constraints for people, with the sites' names and short keys.
-    #[doc(hidden)]
     pub fn describe(constraints: &Constraints, name: impl Fn(&SiteId) -> String) -> String {
         let operators = constraints.operators.iter().map(|key| format!("{:.12}", key.to_string())).collect();
         Self { sites: constraints.sites.iter().map(name).collect(), operators, ..Self::from(constraints) }.to_string()

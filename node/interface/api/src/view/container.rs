@@ -217,13 +217,11 @@ const fn first_revision() -> u32 {
 
 impl ContainerView {
     /// The container that its offers name: its group's leader, or itself.
-    #[doc(hidden)]
     pub fn leader(&self) -> ContainerId {
         self.group.as_ref().map_or(self.container, |group| group.leader)
     }
 
     /// The constraints that allow it no other site: its group's, or its own.
-    #[doc(hidden)]
     pub fn reason_to_stay(&self) -> Option<&str> {
         let own = self.confinement.as_ref().filter(|its| its.must_stay).map(|its| its.summary.as_str());
         self.group.as_ref().and_then(|group| group.must_stay.as_deref()).or(own).filter(|_| self.offer.is_none())
@@ -289,7 +287,6 @@ pub struct LogLine {
 
 impl LogLine {
     /// The part of the line that is the same at every site. A move may give a log's lines new times.
-    #[doc(hidden)]
     #[must_use]
     pub fn without_time(&self, is_timed: bool) -> std::borrow::Cow<'_, Self> {
         match self.line.split_once(' ').filter(|_| is_timed) {

@@ -137,7 +137,6 @@ pub struct Deploy {
 
 impl Deploy {
     /// Removes all but the name and the volumes that a copy must not have in common with its original.
-    #[doc(hidden)]
     pub fn drop_exclusive_parts(&mut self, copy: &str) {
         (self.project, self.ports, self.aliases) = Default::default();
         (self.options.volume_prefix, self.options.host.backup, self.options.host.schedule) = Default::default();
@@ -203,7 +202,6 @@ pub struct Port {
 
 impl Port {
     /// Its host port and protocol, such as `8080/tcp`.
-    #[doc(hidden)]
     pub fn key(&self) -> String {
         godwit_options::port_key(self.host, self.protocol == Transport::Udp)
     }

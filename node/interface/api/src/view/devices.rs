@@ -58,7 +58,6 @@ pub struct DeviceNeedsView {
 }
 
 impl DeviceNeedsView {
-    #[doc(hidden)]
     pub fn of(needs: &DeviceNeeds) -> Option<Self> {
         let kinds = needs.kinds.iter().map(|(kind, count)| (kind.to_string(), *count)).collect();
         (!needs.kinds.is_empty()).then(|| Self { kinds, each: needs.each().into() })

@@ -36,7 +36,6 @@ pub enum EndCause {
 }
 
 impl EndCause {
-    #[doc(hidden)]
     pub const ALL: [Self; 8] = [
         Self::Stopped,
         Self::Completed,
@@ -49,7 +48,6 @@ impl EndCause {
     ];
 
     /// Its name in JSON and in the metrics.
-    #[doc(hidden)]
     pub const fn name(self) -> &'static str {
         match self {
             Self::Stopped => "stopped",
@@ -63,7 +61,6 @@ impl EndCause {
         }
     }
 
-    #[doc(hidden)]
     pub const fn is_failure(self) -> bool {
         !matches!(self, Self::Stopped | Self::Completed)
     }
@@ -98,7 +95,6 @@ pub struct EndingView {
 
 impl EndingView {
     /// Whether it describes a failure, past or present.
-    #[doc(hidden)]
     pub const fn is_failure(&self) -> bool {
         self.cause.is_failure() || self.crash_loop
     }

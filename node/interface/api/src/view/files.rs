@@ -37,13 +37,11 @@ pub enum FileAction {
 }
 
 impl FileAction {
-    #[doc(hidden)]
     pub const fn is_read(&self) -> bool {
         matches!(self, Self::Read { .. })
     }
 
     /// Whether it is a step of a deployment.
-    #[doc(hidden)]
     pub const fn is_fill(&self) -> bool {
         matches!(self, Self::Compare | Self::Fill)
     }

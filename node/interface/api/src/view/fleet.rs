@@ -143,7 +143,6 @@ impl From<&Terms> for FleetOptions {
 
 impl Deploy {
     /// The reason why a deployment cannot be a fleet's, to follow "it".
-    #[doc(hidden)]
     pub fn fleet_obstacle(&self, has_own_volumes: bool) -> Option<&'static str> {
         let (options, mut volumes) = (&self.options, self.options.named_volumes.keys());
         let obstacles = [
@@ -160,7 +159,6 @@ impl Deploy {
     }
 
     /// The reason why a deployment cannot run twice at a site for a moment, to follow "it". Its ports are not judged.
-    #[doc(hidden)]
     pub fn start_first_obstacle(&self) -> Option<&'static str> {
         let options = &self.options;
         let obstacles = [
@@ -336,7 +334,6 @@ pub struct SlotView {
 
 impl SlotView {
     /// Whether a client waits for its member. Clients come and go, so no change of a fleet waits for that, or fails by it.
-    #[doc(hidden)]
     pub const fn is_clients_vacancy(&self) -> bool {
         self.client_name.is_some() && self.container.is_none()
     }

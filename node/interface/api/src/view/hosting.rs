@@ -49,7 +49,6 @@ pub struct HostingChange {
 
 impl HostingChange {
     /// Changes an agreement as asked.
-    #[doc(hidden)]
     pub fn apply(&self, agreement: &mut Agreement) {
         let budget = |its: BudgetView| Budget {
             containers: its.containers,
@@ -94,7 +93,6 @@ pub struct PartnerView {
 
 impl PartnerView {
     /// `sides` are this operator's and the other's.
-    #[doc(hidden)]
     #[must_use]
     pub fn new(sites: Vec<String>, sides: [Agreement; 2], used: Budget) -> Self {
         let [ours, theirs] = sides.map(|side| AgreementView {
@@ -121,7 +119,6 @@ pub struct HostingView {
     pub notes: Vec<String>,
 }
 
-#[doc(hidden)]
 impl HostingView {
     /// A view without partners.
     #[must_use]

@@ -53,7 +53,6 @@ pub struct JobRunView {
 
 impl ContainerView {
     /// Whether it is a job that no operator has stopped.
-    #[doc(hidden)]
     pub fn is_on_schedule(&self) -> bool {
         self.schedule.is_some() && self.ending.as_ref().is_none_or(|ending| ending.cause != EndCause::Stopped)
     }

@@ -98,7 +98,6 @@ pub struct Invite {
 
 impl Invite {
     /// The default of `expires_ms`.
-    #[doc(hidden)]
     pub const LIFETIME: Millis = Millis(3_600_000);
 }
 

@@ -90,5 +90,4 @@ pub use user::*;
 pub use vehicle::*;
 pub use volumes::*;
 
-#[doc(hidden)]
 pub use crate::compat::requests::RecordFilter;

@@ -41,7 +41,6 @@ pub struct PortRefusalView {
 
 impl PortView {
     /// Its host port and protocol, such as `8080/tcp`.
-    #[doc(hidden)]
     pub fn key(&self) -> String {
         godwit_options::port_key(self.host, self.protocol == Transport::Udp)
     }

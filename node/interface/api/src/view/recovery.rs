@@ -26,7 +26,6 @@ pub struct AcceptRecovery {
 }
 
 impl AcceptRecovery {
-    #[doc(hidden)]
     #[must_use]
     pub fn from_fields(hash: Hash) -> Self {
         Self { hash }

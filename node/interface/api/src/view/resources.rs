@@ -19,7 +19,6 @@ pub struct ReservationView {
 }
 
 impl ReservationView {
-    #[doc(hidden)]
     pub const fn is_empty(&self) -> bool {
         self.cpu_m.is_none() && self.memory_bytes.is_none()
     }
@@ -52,7 +51,6 @@ pub struct DefaultLimitsView {
 
 impl DefaultLimitsView {
     /// Gives a deployment the limits that it lacks.
-    #[doc(hidden)]
     pub fn limit_as_guest(&self, deploy: &mut super::Deploy) {
         let reserved = &mut deploy.reservation;
         if deploy.cpu_m.0 == 0 {

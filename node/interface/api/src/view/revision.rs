@@ -93,7 +93,6 @@ pub struct Revised {
 }
 
 impl Revised {
-    #[doc(hidden)]
     pub fn new(container: ContainerId, revision: u32, outcome: RevisionOutcome) -> Self {
         let (changes, restarts, recreates, reason, log, notes) = Default::default();
         Self { container, revision, outcome, changes, restarts, recreates, reason, log, notes }

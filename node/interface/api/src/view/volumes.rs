@@ -25,7 +25,6 @@ pub struct VolumeList {
 
 impl VolumeList {
     /// The volumes of one name, at all sites.
-    #[doc(hidden)]
     pub fn named<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a VolumeView> {
         self.volumes.iter().chain(&self.unreachable).filter(move |one| one.name == name)
     }
@@ -50,7 +49,6 @@ pub struct VolumeView {
 
 impl VolumeView {
     /// The reason why an unreachable volume cannot be used, and the remedy.
-    #[doc(hidden)]
     pub fn absence(&self) -> (String, String) {
         let Self { name, site_name, state, .. } = self;
         let upgrade = if state.is_none() { ", after `godwit upgrade`" } else { "" };

@@ -165,7 +165,6 @@ pub enum ApiError {
 
 impl ApiError {
     /// Whether the same request may succeed soon.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_transient(&self) -> bool {
         match self {

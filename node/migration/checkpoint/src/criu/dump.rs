@@ -50,7 +50,6 @@ impl Dump {
     }
 
     /// Borrows the tasks from the baseline supervisor with this directory, for as long as they are frozen.
-    #[doc(hidden)]
     pub fn borrow_from(&mut self, supervisor: &Path) {
         self.external.push(format!("{SUPERVISOR}{}", supervisor.display()));
     }

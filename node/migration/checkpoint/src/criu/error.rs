@@ -91,7 +91,6 @@ pub enum Error {
     },
     /// The verifier has refused the images, and CRIU has read none of them.
     #[error(transparent)]
-    #[doc(hidden)]
     Unverified(godwit_verify::Refusal),
     /// The restored tasks have access to something outside their container.
     #[error("the restored container has more than a fresh one: {reason}; ask the source site's operator")]

@@ -161,7 +161,6 @@ impl Awaiting {
     }
 
     /// Lets CRIU read only images that the verifier has checked against this container and encoded again.
-    #[doc(hidden)]
     #[must_use]
     pub fn verifying(self, fresh: Option<Fresh>) -> Self {
         Self { fresh, ..self }

@@ -57,14 +57,12 @@ impl Criu {
     }
 
     /// Skips CRIU's check of the processor for tasks with a baseline. It would refuse a target without XSAVE, which x86-64-v2 allows.
-    #[doc(hidden)]
     #[must_use]
     pub fn for_baseline(self, has_baseline: bool) -> Self {
         Self { has_baseline, ..self }
     }
 
     /// Runs CRIU without these capabilities. It then cannot restore a task that has one of them.
-    #[doc(hidden)]
     #[must_use]
     pub fn without_capabilities(self, dropped: u64) -> Self {
         Self { dropped, ..self }

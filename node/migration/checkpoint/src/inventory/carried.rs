@@ -101,7 +101,6 @@ impl Carried {
     }
 
     /// The least of these terms that a checkpoint with this state uses. Later patches of CRIU add nothing to its images.
-    #[doc(hidden)]
     #[must_use]
     pub fn used_of(&self, terms: Terms) -> Terms {
         let has_services = self.0.values().any(|process| process.services.is_some());
@@ -113,7 +112,6 @@ impl Carried {
     ///
     /// # Errors
     /// If one would write elsewhere.
-    #[doc(hidden)]
     pub fn check_places(&self, images: &Path) -> Result<(), Error> {
         for (&pid, process) in &self.0 {
             let keys = process.descriptors.iter().filter_map(|(_, repair)| match repair {

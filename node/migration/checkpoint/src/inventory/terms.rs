@@ -16,7 +16,6 @@ pub struct Terms {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_gpu_state: bool,
     /// Whether the target verifies the checkpoint, so that the source must not send one that it would refuse.
-    #[doc(hidden)]
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_verified: bool,
 }
@@ -63,7 +62,6 @@ impl Terms {
 
     /// Whether CRIU copes with other machines: it restores without userfaultfd, dumps without the diag modules that a container does
     /// not need, and turns pointer authentication off.
-    #[doc(hidden)]
     #[must_use]
     pub const fn has_machine_patches(self) -> bool {
         self.criu_patches >= 4

@@ -18,7 +18,6 @@ use prost::Message;
 use super::page_size;
 use crate::dirty::ranges;
 
-#[doc(hidden)]
 pub use crate::compat::image::*;
 
 /// `IMG_COMMON_MAGIC`, which precedes each image's own magic number (CRIU, `criu/include/magic.h`).

@@ -58,7 +58,6 @@ pub fn pack(images: &Path, tasks: &[(i32, i32)], valid: &Valid) -> Result<Vec<u8
 }
 
 /// Runs of pages that a target lacks, the shortest first. Each has its task's pid in the images, and on this host.
-#[doc(hidden)]
 #[derive(Clone, Debug, Default)]
 pub struct MissingPages(pub(super) VecDeque<(i32, i32, Range<u64>)>);
 

@@ -141,7 +141,6 @@ impl Service {
 
     /// Whether the tasks cannot wait for a page, because the kernel has no userfaultfd. Nothing may read their memory, and they must
     /// not be released, before [`Progress::whole`]. Known once [`Service::watch_shared`] has returned.
-    #[doc(hidden)]
     pub fn needs_all_pages(&self) -> bool {
         self.shared.needs_all_pages.load(Ordering::Acquire)
     }

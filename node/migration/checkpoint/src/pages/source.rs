@@ -86,7 +86,6 @@ impl Server {
     }
 
     /// Serves the memory of a sleeping container.
-    #[doc(hidden)]
     #[must_use]
     pub fn of_file(memory: crate::page_file::PageFile) -> Self {
         Self { saved: Some(Arc::new(memory)), ..Self::new([]) }
@@ -99,7 +98,6 @@ impl Server {
     }
 
     /// Sets the pages that are sent before the first answer.
-    #[doc(hidden)]
     #[must_use]
     pub fn beginning_with(self, unasked: MissingPages) -> Self {
         Self { unasked, ..self }

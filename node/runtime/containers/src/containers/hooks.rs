@@ -89,7 +89,6 @@ impl Config {
     }
 
     /// The containers whose `after-move` has failed, each with a clause that says how.
-    #[doc(hidden)]
     pub fn failing_hooks(&self) -> Vec<(ContainerId, String)> {
         let owed = named_in(&self.run.join(OWED)).into_iter();
         let reasons =

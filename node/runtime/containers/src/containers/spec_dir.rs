@@ -30,14 +30,12 @@ impl Spec {
     }
 
     /// Changes the image in a container's `spec.json`.
-    #[doc(hidden)]
     pub fn replace_image(dir: &Path, container: ContainerId, image: Image) -> Result<(), Error> {
         let replaced = Self::read(dir, container).and_then(|spec| Self { image, ..spec }.write(dir));
         replaced.map_err(|cause| Error { operation: "prepare", container: Some(container), cause })
     }
 
     /// The specification in a directory, if it is valid.
-    #[doc(hidden)]
     pub fn peek(dir: &Path, container: ContainerId) -> Option<Self> {
         Self::read(dir, container).ok()
     }

@@ -222,13 +222,11 @@ pub trait Engine: Clone + Send + Sync + 'static {
     fn replay_to(&self, found: &Container, output: [File; 2]) -> Result<Output, ErrorKind>;
 
     /// A line as it stands in this engine's logs.
-    #[doc(hidden)]
     fn log_line(logged: &Logged) -> Vec<u8> {
         logged.by_conmon()
     }
 
     /// The writable layer of a container, which need not run.
-    #[doc(hidden)]
     fn find_layer(&self, found: &Container) -> impl Future<Output = Result<PathBuf, ErrorKind>> + Send {
         std::future::ready(found.upper().ok_or_else(not_overlay))
     }
@@ -265,13 +263,11 @@ pub trait Engine: Clone + Send + Sync + 'static {
     }
 
     /// Refuses a container that a handoff may not bring here. A takeover does not ask: its container runs nowhere else.
-    #[doc(hidden)]
     fn check_arrival(&self, _spec: &Spec) -> impl Future<Output = Result<(), ErrorKind>> + Send {
         std::future::ready(Ok(()))
     }
 
     /// Sends a Pod's container its stop signal, or any container SIGKILL, without waiting for its exit.
-    #[doc(hidden)]
     fn signal(&self, found: &Container, kills: bool) -> impl Future<Output = Result<(), ErrorKind>> + Send {
         std::future::ready(if kills {
             found.pid.ok_or(ErrorKind::NotRunning).and_then(Init::of).map(Init::kill)
@@ -448,7 +444,6 @@ fn not_overlay() -> ErrorKind {
 
 impl Port {
     /// Whether nothing listens there on this site.
-    #[doc(hidden)]
     pub fn check_free(&self, network: &NetworkOptions) -> Result<(), ErrorKind> {
         self.socket_addresses(network).into_iter().try_for_each(|address| {
             let address = address.unwrap_or(Ipv4Addr::UNSPECIFIED.into());

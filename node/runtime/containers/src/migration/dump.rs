@@ -69,7 +69,6 @@ impl PreparedDump {
     }
 
     /// Freezes the container ahead of [`Self::capture`]. [`resume`] undoes that.
-    #[doc(hidden)]
     pub fn freeze(&mut self) -> Result<(), ErrorKind> {
         self.holder.freeze(soon(CAPTURING)).map_err(|error| match error {
             Error::Holder { reason } => ErrorKind::Criu { reason },
@@ -136,7 +135,6 @@ impl BriefDump {
     }
 
     /// Freezes the container ahead of its dump. Dropping this resumes it.
-    #[doc(hidden)]
     pub fn freeze(mut self) -> Result<Self, ErrorKind> {
         self.ready.freeze(soon(CAPTURING))?;
         Ok(self)

@@ -320,7 +320,6 @@ impl PendingRestore {
     }
 
     /// Performs the steps of [`Self::release`] that can fail, and keeps the container frozen. Idempotent.
-    #[doc(hidden)]
     pub fn finish(&self) -> Result<(), ErrorKind> {
         let mut link = self.link();
         self.service().iter().for_each(Service::tasks_may_run);
@@ -445,7 +444,6 @@ impl PendingRestore {
     }
 
     /// The bytes of pages that have come from the source since the restore, and those that must still come.
-    #[doc(hidden)]
     pub fn progress(&self) -> Option<(u64, u64)> {
         let service = self.service();
         let (progress, left) = (service.as_ref()?.progress(), service.as_ref()?.remote_pages()?);

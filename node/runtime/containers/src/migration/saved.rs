@@ -159,7 +159,6 @@ impl Saver {
     }
 
     /// Includes the other members of the container's group in each checkpoint.
-    #[doc(hidden)]
     pub fn with_followers(self, followers: &[ContainerId]) -> Self {
         self.state().members.resize_with(1 + followers.len(), MemberSaver::default);
         self.state().followers = followers.to_vec();
@@ -167,32 +166,27 @@ impl Saver {
     }
 
     /// Saves the volumes of any container, also of one that no standby could take over.
-    #[doc(hidden)]
     pub fn for_backup(self) -> Self {
         self.state().is_backup = true;
         self
     }
 
     /// Sets the members that the next checkpoints list as stopped by an operator.
-    #[doc(hidden)]
     pub fn set_stopped(&self, members: BTreeSet<ContainerId>) {
         self.state().stopped = members;
     }
 
     /// Sets whether idle processes keep their last dump. The site that restores it must then advance their clocks.
-    #[doc(hidden)]
     pub fn set_skips_idle(&self, skips_idle: bool) {
         self.state().skips_idle = skips_idle;
     }
 
     /// Leaves the tracking of the container's memory to a pre-copy: a page can have only one tracker.
-    #[doc(hidden)]
     pub fn without_tracking(self) -> Self {
         self.state().is_tracking = false;
         self
     }
 
-    #[doc(hidden)]
     pub fn state(&self) -> MutexGuard<'_, SaverState> {
         self.0.lock()
     }
@@ -288,9 +282,7 @@ fn open_trees(roots: &[SyncRoot]) -> Result<Vec<TreeSaver>, ErrorKind> {
 pub struct Unpacked {
     /// The container to create. A backup gets another id and address here.
     pub spec: Spec,
-    #[doc(hidden)]
     pub info: SavedInfo,
-    #[doc(hidden)]
     pub dir: TempDir,
     store: Arc<Store>,
     trees: Vec<Id>,
@@ -316,7 +308,6 @@ impl Unpacked {
     }
 
     /// As [`Self::open`], also for a group. A recovery replaces each container that it names, so the caller must check all ids.
-    #[doc(hidden)]
     pub fn open_group(directory: &Path) -> Result<Self, ErrorKind> {
         let store = Arc::new(Store::open(directory).map_err(ErrorKind::Pack)?);
         let nodes = member_nodes(&store).map_err(ErrorKind::Pack)?;
@@ -351,7 +342,6 @@ impl Unpacked {
     }
 
     /// Keeps only these followers, in this order. None if it lacks one.
-    #[doc(hidden)]
     pub fn with_followers(self, present: &[ContainerId]) -> Option<Self> {
         let saved = |id: &ContainerId| self.followers.iter().find(|one| one.spec.deploy.container == *id).cloned();
         let followers = present.iter().map(saved).collect::<Option<_>>()?;
@@ -359,19 +349,16 @@ impl Unpacked {
     }
 
     /// The container and its followers.
-    #[doc(hidden)]
     pub fn members(self: &Arc<Self>) -> Vec<Arc<Self>> {
         [self].into_iter().chain(&self.followers).cloned().collect()
     }
 
     /// Whether it has the processes of all members that ran.
-    #[doc(hidden)]
     pub fn is_resumable(self: &Arc<Self>) -> bool {
         self.members().iter().any(|member| member.has_memory())
     }
 
     /// Whether an operator had stopped this member.
-    #[doc(hidden)]
     pub const fn stays_stopped(&self) -> bool {
         self.info.stays_stopped
     }
@@ -401,7 +388,6 @@ impl Unpacked {
     }
 
     /// Makes the trees of a new container the saved ones, on disk. `merged` is its overlay, if that is mounted.
-    #[doc(hidden)]
     pub fn lay_out(&self, roots: &[SyncRoot], merged: Option<&Path>) -> Result<(), ErrorKind> {
         self.write_trees(roots, &self.trees, merged)
     }

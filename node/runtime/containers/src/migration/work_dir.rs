@@ -114,13 +114,11 @@ impl WorkDir {
     }
 
     /// There once a member of a group that has exited has all its files here. Its start only keeps its layer mounted.
-    #[doc(hidden)]
     pub fn exited(&self) -> PathBuf {
         self.root.join("exited")
     }
 
     /// Exists once a move of files has begun to stop the container, which an abort must then start. After a reboot the site does.
-    #[doc(hidden)]
     pub fn stopping(&self) -> PathBuf {
         self.root.join("stopping")
     }

@@ -115,7 +115,6 @@ pub(crate) async fn output_of(program: &Path, arguments: &[&str], most: Duration
 }
 
 /// The released name of `output_of`.
-#[doc(hidden)]
 pub async fn said(program: &Path, arguments: &[&str], most: Duration) -> Result<String, String> {
     output_of(program, arguments, most).await
 }

@@ -74,7 +74,6 @@ use netlink::{METRIC_DEVICE, METRIC_PERSISTENT, PROTOCOL, host_route, remove, re
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, socket};
 use outgoing::OutgoingHold;
 use packet_buffer::PacketBuffer;
-#[doc(hidden)]
 pub use packet_buffer::PacketSink;
 use port_forward::PortForwards;
 pub use range::Range;

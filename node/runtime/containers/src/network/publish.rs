@@ -86,7 +86,6 @@ impl Port {
     }
 
     /// Refuses a port that [`publish`] would leave out altogether.
-    #[doc(hidden)]
     pub fn check_dnat(&self, network: &NetworkOptions) -> Result<(), ErrorKind> {
         if self.addresses(network).iter().all(|at| at.is_some_and(|at| at.is_ipv6())) {
             let why = format!("port {} needs an IPv4 address, with runc and in a shared network", self.site);

@@ -56,7 +56,6 @@ impl Tunnel {
     ///
     /// # Errors
     /// Without `/dev/net/tun`, the permission, or if another process has the device.
-    #[doc(hidden)]
     pub fn open(&self) -> io::Result<u32> {
         let mut device = self.device();
         if let Some((device, _)) = &*device {

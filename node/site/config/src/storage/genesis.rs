@@ -9,7 +9,6 @@ use godwit_ledger::genesis::{BadGenesis, Genesis, VersionedGenesis};
 use godwit_protocol::version::FIRST_RULES;
 use serde::{Deserialize, Serialize};
 
-#[doc(hidden)]
 pub use crate::compat::*;
 
 /// 256 founders with 8 addresses each have some 700 KB.

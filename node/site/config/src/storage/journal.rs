@@ -26,7 +26,6 @@ pub const MAX_FILE: u64 = 256 * 1024 * 1024;
 
 /// Why a journal cannot be opened or written.
 #[derive(Debug, thiserror::Error)]
-#[allow(missing_docs)] // the fields are named by the messages
 pub enum Error {
     /// The operating system refused.
     #[error("{operation} the journal {path}")]

@@ -91,13 +91,11 @@ impl Credentials {
     }
 
     /// Whether this site has accepted a successor of an operator key.
-    #[doc(hidden)]
     pub fn has_replaced(&self, key: OperatorId) -> bool {
         self.replaced.iter().any(|one| one.old == key)
     }
 
     /// The keys whose place `key` has taken, the oldest first.
-    #[doc(hidden)]
     pub fn former_keys(&self, key: OperatorId) -> impl Iterator<Item = OperatorId> {
         self.replaced.iter().map(|one| one.old).filter(move |old| KeyReplacement::follow(&self.replaced, *old) == key)
     }

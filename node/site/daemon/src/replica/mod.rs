@@ -71,7 +71,6 @@ pub const ABSTAINS: &str = "this site follows the ledger and does not vote: its 
 
 /// A fatal error, after which the replica must stop.
 #[derive(Debug, thiserror::Error)]
-#[allow(missing_docs)] // The error messages document the variants.
 pub enum Error {
     #[error("the ledger's write-ahead log")]
     Wal(#[from] WalError),

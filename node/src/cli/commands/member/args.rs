@@ -8,7 +8,6 @@ use crate::cli::proposals::Delivery;
 
 /// `godwit member`.
 #[derive(Debug, Subcommand)]
-#[allow(missing_docs)] // fields are documented as the help that they become
 pub enum MemberCommand {
     /// List the members and the number of approvals that a change needs
     #[command(after_help = "Examples:\n  godwit member list")]
@@ -101,7 +100,6 @@ Accepts several copies that were approved separately, or one copy that carries a
 
 /// `godwit member promote`.
 #[derive(Args, Debug)]
-#[allow(missing_docs)]
 pub struct PromoteArgs {
     /// Site name, id or unique id prefix
     #[arg(value_name = "SITE", required_unless_present = "auto")]
@@ -121,7 +119,6 @@ pub struct PromoteArgs {
 
 /// `godwit member demote`, `remove`, `readmit`.
 #[derive(Args, Debug)]
-#[allow(missing_docs)]
 pub struct ProposeArgs {
     /// Site name, id or unique id prefix
     #[arg(value_name = "SITE")]
@@ -135,7 +132,6 @@ pub struct ProposeArgs {
 
 /// `godwit member rotate`.
 #[derive(Args, Debug)]
-#[allow(missing_docs)]
 pub struct RotateArgs {
     /// The site's key file [default: the configured one]
     #[arg(long, value_name = "FILE")]
@@ -152,7 +148,6 @@ pub struct RotateArgs {
 
 /// `godwit member approve`, `submit`.
 #[derive(Args, Debug)]
-#[allow(missing_docs)]
 pub struct ApprovalArgs {
     /// Copies of one proposal, or - for standard input; for `approve` also a pending proposal's id
     #[arg(required = true, value_name = "FILE")]

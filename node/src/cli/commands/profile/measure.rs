@@ -49,7 +49,6 @@ Examples:
   godwit profile measure --from delays.csv
 
 Run it on a site. It deploys the image there once for each CPU limit, and removes it again.")]
-#[allow(missing_docs)] // flattened fields have no help
 pub struct MeasureArgs {
     /// The image reference
     #[arg(required_unless_present = "from")]

@@ -23,7 +23,6 @@ use crate::cli::container_text::gpus;
 
 /// `godwit profile`.
 #[derive(Debug, Subcommand)]
-#[allow(missing_docs)] // fields are documented as the help that they become
 pub enum ProfileCommand {
     /// List the mesh's profiles
     #[command(after_help = "Examples:\n  godwit profile list")]

@@ -46,7 +46,6 @@ Examples:
 
 `godwit invite` at any site of the mesh prints the invitation. If the command is interrupted, run it again, or run `godwit up`.
 Exit code 1 if a check of `godwit doctor` other than the clock's fails, although the site has then joined and runs.")]
-#[allow(missing_docs)] // flattened fields have no help
 pub struct JoinArgs {
     /// The invitation, or - for standard input
     pub token: String,

@@ -46,7 +46,6 @@ const GOSSIP_WAIT: Duration = Duration::from_secs(6);
 
 /// The arguments that `up` and `join` share.
 #[derive(Args, Clone, Debug)]
-#[allow(missing_docs)] // fields are documented as the help that they become
 pub struct SiteArgs {
     /// The site's name in the mesh [default: the host name]
     #[arg(long)]

@@ -30,7 +30,6 @@ Creates the keys, the configuration and a new mesh, checks the machine, starts t
 address. On a machine that has a site already, it only starts that site, and it finishes a `godwit join` that was
 interrupted. To enter an existing mesh, use `godwit join`.
 Exit code 1 if a check of `godwit doctor` other than the clock's fails, although the site then runs.")]
-#[allow(missing_docs)] // flattened fields have no help
 pub struct UpArgs {
     /// The new mesh's name [default: the site's name]
     #[arg(long, value_name = "NAME")]

@@ -101,7 +101,6 @@ fn open_directory(parent: impl AsFd, name: impl rustix::path::Arg) -> Result<Own
 ///
 /// # Errors
 /// If a directory cannot be read.
-#[doc(hidden)]
 pub fn each_file(root: &Path, mut visit: impl FnMut(&[u8], i64, (i128, i128))) -> io::Result<()> {
     walk(root, &mut |entry @ TreeEntry { stat, .. }| {
         if entry.kind() == FileType::RegularFile {

@@ -129,20 +129,17 @@ impl Gateway {
     }
 
     /// As [`Gateway::follow`], for a state whose proof has the validator chain of the last one.
-    #[doc(hidden)]
     pub fn follow_on_chain(&self, state: State, certificate: Certificate) {
         self.table().follow_on_chain(state, certificate);
     }
 
     /// The newest rules that each client may support, for the clients that have asked this gateway for a view.
-    #[doc(hidden)]
     #[must_use]
     pub fn client_rules(&self) -> BTreeMap<ClientId, u16> {
         self.table().client_rules()
     }
 
     /// Sends clients' packets to the winner of an early attempt, which has taken the offer's containers, until the ledger follows.
-    #[doc(hidden)]
     pub fn taken(&self, offer: OfferId) {
         self.table().taken(offer);
     }
@@ -184,7 +181,6 @@ impl Gateway {
     }
 
     /// Passes the requests of tokens' holders to this queue from now on.
-    #[doc(hidden)]
     pub fn pass_joins_to(&self, queue: tokio::sync::mpsc::Sender<crate::join::JoinCall>) {
         self.table().joins = Some(queue);
     }

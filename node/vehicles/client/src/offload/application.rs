@@ -114,7 +114,6 @@ impl Application {
     ///
     /// # Errors
     /// Names the file that cannot be written.
-    #[doc(hidden)]
     pub fn save_work(&self) -> anyhow::Result<()> {
         self.work.save()
     }

@@ -45,7 +45,6 @@ impl Store {
     }
 
     /// The directory in which [`Store::image`] looks: containerd's root if that can be found, else Docker's data directory.
-    #[doc(hidden)]
     pub fn root(self, engine: &SystemInfo) -> PathBuf {
         let socket = engine.containerd.as_ref().and_then(|containerd| containerd.address.as_deref());
         let containerd =

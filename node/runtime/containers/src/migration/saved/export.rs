@@ -49,19 +49,16 @@ fn copy(store: &Store, id: &Id, sender: &mut Sender) -> io::Result<Id> {
 
 impl Unpacked {
     /// Whether the container was not running.
-    #[doc(hidden)]
     pub const fn has_exited(&self) -> bool {
         self.info.exit_code.is_some()
     }
 
     /// Whether the engine did not show its writable layer.
-    #[doc(hidden)]
     pub const fn lacks_layer(&self) -> bool {
         self.info.lacks_layer
     }
 
     /// A digest of the images, files and memory of all members, without their specifications and exit codes.
-    #[doc(hidden)]
     pub fn data_digest(self: &Arc<Self>) -> Hash {
         let ids = self.members().into_iter().flat_map(|one| {
             [vec![one.spec.image.id.0], one.trees.clone(), one.processes.map(Vec::from).unwrap_or_default()].concat()
@@ -70,7 +67,6 @@ impl Unpacked {
     }
 
     /// The mount points of its volumes, without a shared `/dev/shm`.
-    #[doc(hidden)]
     pub fn volume_paths(&self) -> impl Iterator<Item = String> {
         self.mount_points().into_iter().filter(|at| !self.is_shared_shm(at))
     }
@@ -80,7 +76,6 @@ impl Unpacked {
     }
 
     /// Writes the volume at a mount point into a new directory.
-    #[doc(hidden)]
     pub fn export_volume(&self, at: &str, to: PathBuf) -> Result<(), ErrorKind> {
         fs::create_dir_all(&to).map_err(ErrorKind::io("create", &to))?;
         self.lay_out_volumes(&[(at.to_owned(), to)])
@@ -88,7 +83,6 @@ impl Unpacked {
 
     /// Writes the checkpoint without the volumes of [`Self::volume_paths`] into a new store. Equal content comes in the same
     /// order each time, so that restic finds it again.
-    #[doc(hidden)]
     pub fn export_rest(self: &Arc<Self>, to: &Path) -> io::Result<()> {
         let (mut sender, receiving) = local_session(to, || true)?;
         let sent = self.send_rest(&mut sender);
@@ -111,7 +105,6 @@ impl Unpacked {
     }
 
     /// The members in a store of [`Self::export_rest`]. Each has the `/dev/shm` that it shares, because any may carry it now.
-    #[doc(hidden)]
     pub fn open_exported(directory: &Path) -> Result<Vec<Self>, ErrorKind> {
         let mut leader = Self::open_group(directory)?;
         let followers = std::mem::take(&mut leader.followers).into_iter().filter_map(Arc::into_inner);
