@@ -42,27 +42,20 @@ use super::migration::warm::WarmStore;
 use super::network::entry::EntryRules;
 use super::network::{PacketSink, host_firewall};
 use super::traits::{
-    ContainerDetails, ContainerRuntime, ExitDetails, GroupStep, ImageOps, LifecycleOps, MemberPaths, MigrationOps,
-    NetworkOps, ProtectionOps, StateOps,
+    ContainerDetails, ExitDetails, GroupStep, ImageOps, LifecycleOps, MemberPaths, MigrationOps, NetworkOps,
+    ProtectionOps, StateOps,
 };
 use super::{
     Answer, Check, Deploy, Deployed, Description, Error, ErrorKind, Filled, Frozen, Layered, ListedContainer,
     LogStream, Logs, Movability, NamedImage, NextHop, Port, Protocol, Resumed, Spec, State, Usage, doctor,
 };
 
-trait Connected: ContainerRuntime + EntryOps + ProtectionOps + DiskOps + UpdateOps + PodOps + DeviceOps + SleepOps {}
-
-impl<T: ContainerRuntime + EntryOps + ProtectionOps + DiskOps + UpdateOps + PodOps + DeviceOps + SleepOps> Connected
-    for T
-{
-}
-
 /// A runtime that connects to its engine on first use.
 #[derive(Debug)]
 pub struct LazyRuntime {
     kind: EngineKind,
     config: Config,
-    engine: Mutex<Option<Arc<dyn Connected>>>,
+    engine: Mutex<Option<Arc<Containers>>>,
     /// Notified once, when the engine has set up the network.
     connected: Notify,
     /// What was asked for while there was no engine to make the network that routes lead to.
@@ -154,11 +147,17 @@ impl LazyRuntime {
         PodRuns(&self.config)
     }
 
-    async fn open<E: Engine>(
-        &self,
-        connect: impl Future<Output = Result<E, ErrorKind>>,
-    ) -> Result<Arc<dyn Connected>, Error> {
-        let containers = Containers::open(self.kind.clone(), self.config.clone(), connect).await?;
+    async fn connect(&self) -> Result<Arc<dyn Engine>, ErrorKind> {
+        let config = self.config.clone();
+        Ok(match &self.kind {
+            EngineKind::Docker(socket) => Arc::new(DockerRuntime::connect(socket.clone(), config).await?),
+            EngineKind::Kubernetes(settings) => Arc::new(Kubernetes::connect(settings.as_ref().clone(), config).await?),
+            EngineKind::Runc => Arc::new(Runc::connect(config).await?),
+        })
+    }
+
+    async fn open(&self) -> Result<Arc<Containers>, Error> {
+        let containers = Containers::open(self.kind.clone(), self.config.clone(), self.connect()).await?;
         let containers = Arc::new(
             containers
                 .with_gate(self.gate.clone())
@@ -180,19 +179,12 @@ impl LazyRuntime {
         Ok(containers)
     }
 
-    async fn get(&self) -> Result<Arc<dyn Connected>, Error> {
+    async fn get(&self) -> Result<Arc<Containers>, Error> {
         let mut engine = self.engine.lock().await;
         if let Some(engine) = engine.as_ref() {
             return Ok(Arc::clone(engine));
         }
-        let config = self.config.clone();
-        let connected = match &self.kind {
-            EngineKind::Docker(socket) => self.open(DockerRuntime::connect(socket.clone(), config)).await?,
-            EngineKind::Kubernetes(settings) => {
-                self.open(Kubernetes::connect(settings.as_ref().clone(), config)).await?
-            }
-            EngineKind::Runc => self.open(Runc::connect(config)).await?,
-        };
+        let connected = self.open().await?;
         info!(engine = ?self.kind, "connected to the container engine");
         for (address, next_hop) in self.next_hops.lock().await.iter() {
             if let Err(error) = connected.route(*address, *next_hop).await {

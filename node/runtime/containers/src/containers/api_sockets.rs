@@ -9,13 +9,12 @@ use tracing::warn;
 use super::{Containers, UpdateJournal};
 use crate::api_socket::{self, ApiSockets};
 use crate::blocking::on_thread;
-use crate::engine::Engine;
 use crate::{Deploy, ErrorKind, State};
 
 /// The pause before another look at a container that is arriving, or whose engine does not answer.
 const AGAIN: Duration = Duration::from_secs(1);
 
-impl<E: Engine> Containers<E> {
+impl Containers {
     /// Replaces the sockets' files before any container is started. A program other than the site leaves them alone.
     pub(crate) async fn with_api_sockets(self, sockets: &ApiSockets) -> Self {
         for container in sockets.stored().into_iter().filter(|_| self.gate.is_some()) {

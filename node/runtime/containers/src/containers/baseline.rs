@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use super::{Config, Containers};
 use crate::ErrorKind;
 use crate::disk::{read_json, write_json_synced};
-use crate::engine::{Container, Engine};
+use crate::engine::Container;
 use crate::monitor::machine::ThisMachine;
 
 /// Lists the machines of the sites that may run a container, with `None` for each that has not been heard. The constraints are
@@ -70,7 +70,7 @@ impl Baselines {
     }
 }
 
-impl<E: Engine> Containers<E> {
+impl Containers {
     pub(crate) fn with_baselines(self, baselines: &Arc<Baselines>) -> Self {
         Self { baselines: Arc::clone(baselines), ..self }
     }

@@ -12,7 +12,6 @@ use godwit_protocol::{ContainerId, ImageId};
 use super::Containers;
 use crate::blocking::{QUICK, SLOW, on_thread, within};
 use crate::copy::FileRoot;
-use crate::engine::Engine;
 use crate::migration::process::Init;
 use crate::{Answer, ErrorKind, State};
 
@@ -120,7 +119,7 @@ fn pid_namespace(pid: u32) -> Option<PathBuf> {
     fs::read_link(format!("/proc/{pid}/ns/pid")).ok()
 }
 
-impl<E: Engine> DiskOps for Containers<E> {
+impl DiskOps for Containers {
     fn file_root(
         &self,
         container: ContainerId,
@@ -151,7 +150,7 @@ impl<E: Engine> DiskOps for Containers<E> {
     }
 }
 
-impl<E: Engine> Containers<E> {
+impl Containers {
     pub(crate) fn with_projects(self, projects: &ProjectLookup) -> Self {
         Self { projects: projects.clone(), ..self }
     }

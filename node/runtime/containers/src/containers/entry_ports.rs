@@ -15,7 +15,6 @@ use super::Containers;
 use crate::admission::PortRefusal;
 use crate::blocking::{QUICK, within};
 use crate::disk::{read_json, write_json_synced};
-use crate::engine::Engine;
 use crate::network::bridge_ports::enable_hairpin;
 use crate::network::entry::{EntryPort, EntryRules, TABLE, forget_stale_flows};
 use crate::network::reservation::PortReservation;
@@ -84,7 +83,7 @@ fn reserve(port: Port) -> Result<PortReservation, ErrorKind> {
     PortReservation::new(port, &NetworkOptions::default())
 }
 
-impl<E: Engine> EntryOps for Containers<E> {
+impl EntryOps for Containers {
     fn set_entry_ports(&self, wanted: EntryRules, local: BTreeSet<Ipv4Addr>) -> Answer<'_, PortRefusals> {
         Box::pin(within("open the entry ports", None, QUICK, async move {
             if let Err(cause) = enable_hairpin(local.clone()).await {
@@ -99,7 +98,7 @@ impl<E: Engine> EntryOps for Containers<E> {
     }
 }
 
-impl<E: Engine> Containers<E> {
+impl Containers {
     async fn open_entries(&self, mut rules: EntryRules, local: &BTreeSet<Ipv4Addr>) -> Result<PortRefusals, ErrorKind> {
         let (entries, file) = (&self.ports.entries, self.config.state.join(OPEN_PORTS));
         let mut last = entries.last.lock().await;

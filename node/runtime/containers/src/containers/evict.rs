@@ -17,7 +17,7 @@ use godwit_protocol::container::Kind;
 
 use super::Containers;
 use crate::blocking::on_thread;
-use crate::engine::{Container, Engine};
+use crate::engine::Container;
 use crate::migration::dump;
 use crate::migration::file_sync::SyncRoot;
 use crate::migration::process::Init;
@@ -31,7 +31,7 @@ pub const EVICTED: &str = "evicted";
 /// Held while a member of a group is evicted, so that one of them is the last.
 static EVICTING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
-impl<E: Engine> Containers<E> {
+impl Containers {
     pub(super) async fn evict_found(&self, container: ContainerId) -> Result<Option<PathBuf>, ErrorKind> {
         self.close_update(container).await?;
         self.stop_precopy(container).await?;

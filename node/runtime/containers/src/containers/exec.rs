@@ -8,12 +8,11 @@ use oci_spec::runtime::{Process, Spec as Bundle};
 
 use super::Containers;
 use crate::blocking::on_thread;
-use crate::engine::Engine;
 use crate::engine::runc::resolve_user;
 use crate::exec::{self, ExecSession, ExecSpec, RuncContainer};
 use crate::{ErrorKind, State};
 
-impl<E: Engine> Containers<E> {
+impl Containers {
     pub(super) async fn exec_in(
         &self,
         container: ContainerId,

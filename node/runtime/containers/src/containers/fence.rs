@@ -134,12 +134,7 @@ impl Fences {
     }
 
     /// Pauses a running container. The caller holds [`Self::pausing`].
-    pub async fn pause(
-        &self,
-        engine: &impl Engine,
-        container: ContainerId,
-        found: &Container,
-    ) -> Result<(), ErrorKind> {
+    pub async fn pause(&self, engine: &dyn Engine, container: ContainerId, found: &Container) -> Result<(), ErrorKind> {
         let paused = self.paused(container);
         fs::create_dir_all(&self.directory)
             .and_then(|()| fs::write(&paused, ""))
@@ -150,7 +145,7 @@ impl Fences {
     /// Undoes [`Self::pause`]. The marker stays while the engine does not answer.
     pub async fn unpause(
         &self,
-        engine: &impl Engine,
+        engine: &dyn Engine,
         container: ContainerId,
         found: Option<&Container>,
     ) -> Result<(), ErrorKind> {
@@ -166,7 +161,7 @@ impl Fences {
     }
 }
 
-impl<E: Engine> Containers<E> {
+impl Containers {
     pub(super) async fn set_fence(&self, container: ContainerId, until: Deadline) -> Result<(), ErrorKind> {
         let Fences { directory, .. } = &self.fences;
         let marker = self.fences.marker(container);
@@ -275,7 +270,7 @@ impl<E: Engine> Containers<E> {
             return Ok(());
         };
         tracing::warn!(%container, "the lease has run out: the container is cut off and paused");
-        self.fences.pause(&self.engine, container, &found).await
+        self.fences.pause(&*self.engine, container, &found).await
     }
 
     pub(super) async fn begin_pause_for_room(&self, container: ContainerId) -> Result<(), ErrorKind> {
@@ -289,9 +284,9 @@ impl<E: Engine> Containers<E> {
             .and_then(|()| fs::write(&full, ""))
             .map_err(ErrorKind::io("write", &full))?;
         if !self.fences.is_paused(container)
-            && let Err(cause) = self.fences.pause(&self.engine, container, &found).await
+            && let Err(cause) = self.fences.pause(&*self.engine, container, &found).await
         {
-            return self.fences.unpause(&self.engine, container, Some(&found)).await.and(Err(cause));
+            return self.fences.unpause(&*self.engine, container, Some(&found)).await.and(Err(cause));
         }
         Ok(())
     }
@@ -317,7 +312,7 @@ impl<E: Engine> Containers<E> {
         if !self.fences.paused(container).exists() {
             return Ok(());
         }
-        self.fences.unpause(&self.engine, container, self.find(container).await?.as_ref()).await
+        self.fences.unpause(&*self.engine, container, self.find(container).await?.as_ref()).await
     }
 
     /// Unpauses the containers that the previous process paused for a checkpoint, and releases their loopback interfaces.

@@ -7,11 +7,10 @@ use godwit_protocol::ContainerId;
 
 use super::Containers;
 use crate::copy::FileRoot;
-use crate::engine::Engine;
 use crate::migration::process::Init;
 use crate::{ErrorKind, State};
 
-impl<E: Engine> Containers<E> {
+impl Containers {
     pub(super) async fn open_file_root(
         &self,
         container: ContainerId,

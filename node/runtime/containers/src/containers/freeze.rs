@@ -42,7 +42,7 @@ pub(super) const FAILED_SLOWLY: Duration = Duration::from_secs(2);
 /// Free space that a checkpoint directory needs for images, log and last file changes.
 pub const SPACE: u64 = 128 << 20;
 
-impl<E: Engine> Containers<E> {
+impl Containers {
     pub(super) async fn freeze_into(&self, container: ContainerId, dir: PathBuf) -> Result<Frozen, ErrorKind> {
         let found = self.expect(container).await?;
         let spec = found.spec()?;
@@ -91,8 +91,8 @@ impl<E: Engine> Containers<E> {
 }
 
 /// One freeze of a stateful container. Its methods are the phases, in their order.
-pub(super) struct Freeze<'a, E> {
-    pub containers: &'a Containers<E>,
+pub(super) struct Freeze<'a> {
+    pub containers: &'a Containers,
     pub found: Container,
     pub deploy: &'a Deploy,
     pub terms: Terms,
@@ -137,7 +137,7 @@ pub(super) struct Captured {
     started: Instant,
 }
 
-impl<E: Engine> Freeze<'_, E> {
+impl Freeze<'_> {
     /// Refuses a container that cannot migrate. Precedes the last round of file sync: what the container writes meanwhile
     /// would otherwise be sent during the downtime.
     pub(super) async fn preflight(&self) -> Result<(Init, Databases), ErrorKind> {
@@ -290,7 +290,8 @@ impl<E: Engine> Freeze<'_, E> {
     ) -> Result<Millis, ErrorKind> {
         let (container, started, log, dir) =
             (self.deploy.container, captured.started, self.found.log.clone(), self.dir.clone());
-        let finished = on_thread(move || captured.complete::<E>(container, precopy, &log, &dir)).await?;
+        let engine = self.containers.engine.clone();
+        let finished = on_thread(move || captured.complete(&*engine, container, precopy, &log, &dir)).await?;
         let stop_ms = millis(started);
         self.containers.precopies().extend(finished.map(|finished| (container, finished)));
         Ok(stop_ms)
@@ -383,8 +384,9 @@ impl DumpJob {
 
 impl Captured {
     /// Blocks.
-    fn complete<E: Engine>(
+    fn complete(
         self,
+        engine: &dyn Engine,
         container: ContainerId,
         precopy: Option<precopy::Sender>,
         log: &Path,
@@ -395,7 +397,7 @@ impl Captured {
         std::thread::scope(|scope| {
             scope.spawn(|| {
                 // Only a warning: containers must be able to leave a site whose engine is stuck.
-                if let Err(error) = E::drain(&output, log) {
+                if let Err(error) = engine.drain(&output, log) {
                     tracing::warn!(%container, %error, "cannot flush the container's output: its last lines may be missing from the log");
                 }
             });

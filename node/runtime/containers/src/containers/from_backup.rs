@@ -15,11 +15,10 @@ use super::kept_volumes::kept_name;
 use crate::ErrorKind;
 use crate::blocking::on_thread;
 use crate::disk::{remove_tree, sync};
-use crate::engine::Engine;
 use crate::migration::saved::Unpacked;
 use crate::tree_move::{copy, exchange, move_tree};
 
-impl<E: Engine> Containers<E> {
+impl Containers {
     pub(super) async fn create_from_files(
         &self,
         saved: Arc<Unpacked>,

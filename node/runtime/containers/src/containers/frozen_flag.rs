@@ -11,10 +11,10 @@ use godwit_protocol::sleep::Phase;
 use godwit_protocol::{Address, ContainerId};
 
 use super::Containers;
-use crate::engine::{Container, Engine};
+use crate::engine::Container;
 use crate::{Deploy, ErrorKind, NextHop};
 
-impl<E: Engine> Containers<E> {
+impl Containers {
     /// Holds a flag for each container that is frozen.
     fn frozen(&self) -> PathBuf {
         self.config.state.join("frozen")
@@ -144,7 +144,7 @@ mod tests {
         let work_dir = containers.work_dir(deploy.container);
         work_dir.make().unwrap();
         let awaited = work_dir.root().join(godwit_oci::AWAITED);
-        write_json(&awaited, &containers.engine.found).unwrap();
+        write_json(&awaited, &containers.idle().found).unwrap();
         assert_eq!(containers.next_hop(deploy.address, NextHop::Here), NextHop::Nowhere);
         fs::remove_file(awaited).unwrap();
         assert_eq!(containers.next_hop(deploy.address, NextHop::Here), NextHop::Here);

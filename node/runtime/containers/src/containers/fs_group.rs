@@ -5,10 +5,10 @@ use godwit_oci::remount::CONTENT;
 use super::Containers;
 use super::volume_dirs::VolumeDirs;
 use crate::blocking::on_thread;
-use crate::engine::{Container, Engine};
+use crate::engine::Container;
 use crate::{Deploy, ErrorKind};
 
-impl<E: Engine> Containers<E> {
+impl Containers {
     /// Changes the volumes that a container has just adopted.
     pub(super) async fn apply_fs_group(&self, found: &Container, deploy: &Deploy) -> Result<(), ErrorKind> {
         let wanted = deploy.options.pod_volumes().and_then(|volumes| Some((volumes.fs_group?, volumes.trusts_root)));

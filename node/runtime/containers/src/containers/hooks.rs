@@ -24,7 +24,6 @@ use tracing::{info, warn};
 use super::Containers;
 use super::frozen_flag::named_in;
 use crate::config::Config;
-use crate::engine::Engine;
 use crate::monitor::gpu;
 use crate::{Deploy, ErrorKind};
 
@@ -109,7 +108,7 @@ fn has_steps(deploy: &Deploy) -> bool {
     deploy.gpu > 0 || !deploy.options.host.hooks.is_empty()
 }
 
-impl<E: Engine> Containers<E> {
+impl Containers {
     /// Runs a container's `before-move`. Keep the result until the container is marked as frozen, or its dump has ended.
     pub(super) async fn before_move(&self, deploy: &Deploy, by_driver: bool) -> Result<Option<HookTurn>, ErrorKind> {
         let container = deploy.container;

@@ -11,13 +11,12 @@ use super::Containers;
 use crate::ErrorKind;
 use crate::blocking::on_thread;
 use crate::disk::{self, tree_size};
-use crate::engine::Engine;
 use crate::image::book::{Arrival, ImageBook, Room};
 
 /// The free bytes that a new container should find: file sync stops at 64 MiB, and the engines want 16 MiB beside an image.
 const HEADROOM: u64 = 96 << 20;
 
-impl<E: Engine> Containers<E> {
+impl Containers {
     pub(crate) fn with_image_book(self, book: &ImageBook) -> Self {
         Self { image_book: book.clone(), ..self }
     }

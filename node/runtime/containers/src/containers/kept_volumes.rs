@@ -22,7 +22,7 @@ use super::volume_dirs::VolumeDirs;
 use crate::blocking::on_thread;
 use crate::copy::scratch;
 use crate::copy::volume::aside_name;
-use crate::engine::{Container, Engine};
+use crate::engine::Container;
 use crate::tree_move::{delete_tree, rename_synced, sync_name};
 use crate::{Deploy, ErrorKind, Spec, State};
 
@@ -117,7 +117,7 @@ pub fn merge_kept_volumes(state: &Path, from: Hash, to: Hash) -> Result<(), Erro
     Ok(())
 }
 
-impl<E: Engine> Containers<E> {
+impl Containers {
     pub(super) fn kept_dir(&self, scope: Hash) -> PathBuf {
         kept_volumes_dir(&self.config.state, scope)
     }
@@ -234,7 +234,7 @@ mod tests {
         let (site, own) = (containers(root.path(), State::Prepared), root.path().join("own"));
         (deploy.volume_scope, deploy.options.pod_member) = (Some(Hash::ZERO), Some(Box::default()));
         deploy.options.add_claim("data", "pvc+a.1");
-        let mut found = site.engine.found.clone();
+        let mut found = site.idle().found.clone();
         found.volumes.push((deploy.options.named_volumes["pvc+a.1"].clone(), own.clone()));
         fs::create_dir(&own).unwrap();
         assert!(site.adopt_volumes(&found, &deploy).await.unwrap_err().to_string().contains("the claim data"));

@@ -16,7 +16,6 @@ use super::postcopy::is_frozen_by_cgroup;
 use super::spec_dir::Stdio;
 use super::{Containers, config_files, hooks, spec_dir};
 use crate::blocking::on_thread;
-use crate::engine::Engine;
 use crate::migration::file_sync::tmpfs;
 use crate::migration::preflight;
 use crate::migration::process::Init;
@@ -28,7 +27,7 @@ use crate::{
     State, Usage,
 };
 
-impl<E: Engine> Containers<E> {
+impl Containers {
     pub(super) async fn deploy_new(&self, deploy: Deploy, image: Option<ImageId>) -> Result<Deployed, ErrorKind> {
         deploy.check()?;
         if self.find(deploy.container).await?.is_some() {
@@ -476,7 +475,7 @@ mod tests {
         std::fs::write(&file, "SQLite format 3\0").unwrap();
         let (init, _container) = with_open(&file, "<>");
         let mut containers = containers(dir.path(), State::Running);
-        containers.engine.found.pid = Some(init.pid);
+        containers.idle_mut().found.pid = Some(init.pid);
         let described = containers.describe_into(spec().deploy.container, dir.path().join("spec")).await;
         assert!(matches!(described, Err(ErrorKind::Obstacle(_))), "{described:?}");
     }

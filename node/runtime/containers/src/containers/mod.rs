@@ -52,6 +52,7 @@ use std::collections::{HashMap, HashSet};
 use std::fs;
 use std::future::Future;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 pub use baseline::Baselines;
@@ -98,9 +99,9 @@ use super::network::Routes;
 use super::{Error, ErrorKind};
 
 /// The containers that an engine has.
-pub struct Containers<E> {
+pub struct Containers {
     kind: EngineKind,
-    engine: E,
+    engine: Arc<dyn Engine>,
     config: Config,
     routes: Routes,
     pending_starts: PendingStarts,
@@ -124,7 +125,7 @@ pub struct Containers<E> {
     gate: Option<Gate>,
     projects: ProjectLookup,
     image_book: ImageBook,
-    baselines: std::sync::Arc<Baselines>,
+    baselines: Arc<Baselines>,
     fences: fence::Fences,
     sleepers: Sleepers,
     sessions: Pauses,
@@ -138,13 +139,13 @@ pub struct Containers<E> {
     takeovers: Mutex<HashMap<ContainerId, PathBuf>>,
 }
 
-impl<E> std::fmt::Debug for Containers<E> {
+impl std::fmt::Debug for Containers {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Containers").field("config", &self.config).finish_non_exhaustive()
     }
 }
 
-impl<E: Engine> Containers<E> {
+impl Containers {
     /// Those of an engine that `connect` finds and makes ready.
     ///
     /// # Errors
@@ -152,7 +153,7 @@ impl<E: Engine> Containers<E> {
     pub async fn open(
         kind: EngineKind,
         config: Config,
-        connect: impl Future<Output = Result<E, ErrorKind>>,
+        connect: impl Future<Output = Result<Arc<dyn Engine>, ErrorKind>>,
     ) -> Result<Self, Error> {
         within("connect to the engine", None, SLOW, async {
             fs::create_dir_all(&config.state).map_err(ErrorKind::io("create", &config.state))?;

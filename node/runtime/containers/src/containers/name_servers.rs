@@ -17,7 +17,6 @@ use super::Containers;
 use crate::blocking::{in_namespace, on_thread};
 use crate::config::Config;
 use crate::disk::{read_json, write_json_synced};
-use crate::engine::Engine;
 use crate::migration::process::Init;
 use crate::{Deploy, ErrorKind};
 
@@ -68,7 +67,7 @@ pub(super) fn remove(config: &Config, deploy: &Deploy) {
     }
 }
 
-impl<E: Engine> Containers<E> {
+impl Containers {
     pub(super) async fn socket_in(
         &self,
         container: ContainerId,

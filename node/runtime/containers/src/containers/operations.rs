@@ -19,7 +19,6 @@ use godwit_protocol::{Address, ContainerId, Hash, ImageId, Millis, Time};
 use super::Containers;
 use super::needs::NeedsBook;
 use crate::blocking::{MOVE, QUICK, SLOW, TRANSFER, on_thread, within};
-use crate::engine::Engine;
 use crate::exec::{ExecSession, ExecSpec};
 use crate::migration::process::{count_objects, socket_kinds};
 use crate::migration::restore::Completion;
@@ -34,7 +33,7 @@ use crate::{
     Movability, NamedImage, Port, Resumed, Spec, State, Usage, doctor,
 };
 
-impl<E: Engine> StateOps for Containers<E> {
+impl StateOps for Containers {
     fn state(&self, container: ContainerId) -> Answer<'_, State> {
         let state = async move {
             // A container that the previous process has released looks prepared until this call.
@@ -53,7 +52,7 @@ impl<E: Engine> StateOps for Containers<E> {
     }
 }
 
-impl<E: Engine> LifecycleOps for Containers<E> {
+impl LifecycleOps for Containers {
     fn deploy(&self, deploy: Deploy) -> Answer<'_, Deployed> {
         let container = deploy.container;
         Box::pin(within("deploy", Some(container), TRANSFER, self.deploy_new(deploy, None)))
@@ -167,7 +166,7 @@ impl<E: Engine> LifecycleOps for Containers<E> {
     }
 }
 
-impl<E: Engine> ImageOps for Containers<E> {
+impl ImageOps for Containers {
     fn obtain_image(&self, reference: String) -> Answer<'_, ImageId> {
         Box::pin(within("pull an image", None, TRANSFER, async move { self.pull_noted(&reference).await }))
     }
@@ -216,7 +215,7 @@ impl<E: Engine> ImageOps for Containers<E> {
     }
 }
 
-impl<E: Engine> MigrationOps for Containers<E> {
+impl MigrationOps for Containers {
     fn describe(&self, container: ContainerId, dir: PathBuf) -> Answer<'_, Description> {
         Box::pin(within("describe", Some(container), SLOW, self.describe_into(container, dir)))
     }
@@ -322,7 +321,7 @@ impl<E: Engine> MigrationOps for Containers<E> {
     }
 }
 
-impl<E: Engine> ProtectionOps for Containers<E> {
+impl ProtectionOps for Containers {
     fn fence(&self, container: ContainerId, until: Deadline) -> Answer<'_, ()> {
         Box::pin(within("fence", Some(container), QUICK, self.set_fence(container, until)))
     }
@@ -425,7 +424,7 @@ impl<E: Engine> ProtectionOps for Containers<E> {
     }
 }
 
-impl<E: Engine> NetworkOps for Containers<E> {
+impl NetworkOps for Containers {
     fn send_ahead(&self, address: Address, sink: PacketSink) -> Answer<'_, ()> {
         Box::pin(self.routes.send_ahead(address, sink).map(Ok))
     }

@@ -152,7 +152,7 @@ impl PendingStart {
     /// For what it has written elsewhere; none once it is restored.
     pub(super) fn replay(
         &self,
-        engine: &impl Engine,
+        engine: &dyn Engine,
         found: &Container,
         work_dir: &WorkDir,
     ) -> Result<Option<Replay>, ErrorKind> {
@@ -178,7 +178,7 @@ impl Container {
     }
 }
 
-impl<E: Engine> Containers<E> {
+impl Containers {
     /// Has the engine start a created container, up to the point where our OCI runtime waits for the checkpoint.
     pub(super) async fn begin_start(
         &self,
@@ -433,7 +433,7 @@ mod tests {
     use super::*;
     use crate::State;
     use crate::containers::fence::Fences;
-    use crate::containers::testing::{Idle, containers};
+    use crate::containers::testing::containers;
     use crate::spec::tests::spec;
     use crate::traits::StateOps;
 
@@ -448,12 +448,12 @@ mod tests {
         let work_dir = containers.work_dir(container);
         work_dir.make().unwrap();
         // The previous process has asked for it, and no runtime calls.
-        containers.engine.found.mark_awaited(&work_dir).unwrap();
+        containers.idle().found.mark_awaited(&work_dir).unwrap();
         File::create(work_dir.root().join(LOCK)).unwrap();
-        containers.engine.is_starting = true;
+        containers.idle_mut().is_starting = true;
         assert!(timeout(SOON, containers.pending_start(container)).await.is_err());
         assert!(Container::read_awaited(&work_dir).unwrap().is_some());
-        containers.engine.is_starting = false;
+        containers.idle_mut().is_starting = false;
         assert!(containers.pending_start(container).await.unwrap().is_none());
         assert!(Container::read_awaited(&work_dir).unwrap().is_none());
     }
@@ -464,7 +464,7 @@ mod tests {
         let (containers, container) = (containers(dir.path(), State::Running), spec().deploy.container);
         let work_dir = containers.work_dir(container);
         work_dir.make().unwrap();
-        Container { state: State::Prepared, ..containers.engine.found.clone() }.mark_awaited(&work_dir).unwrap();
+        Container { state: State::Prepared, ..containers.idle().found.clone() }.mark_awaited(&work_dir).unwrap();
         File::create(work_dir.root().join(LOCK)).unwrap();
         assert_eq!(containers.state(container).await.unwrap(), State::Running);
     }
@@ -505,8 +505,8 @@ mod tests {
             let container = spec().deploy.container;
             let work_dir = containers.work_dir(container);
             work_dir.make().unwrap();
-            containers.engine.found.mark_awaited(&work_dir).unwrap();
-            fs::write(&containers.engine.found.log, logged).unwrap();
+            containers.idle().found.mark_awaited(&work_dir).unwrap();
+            fs::write(&containers.idle().found.log, logged).unwrap();
             let runtime = thread::spawn(move || {
                 let mut site = Link::call(&work_dir.root().join(SOCKET), None).unwrap();
                 site.say(&RuntimeStatus::Held { pid: 1 }).unwrap();
@@ -519,7 +519,7 @@ mod tests {
     }
 
     /// Containers with a fence, on an engine whose start call never returns.
-    fn fenced(directory: &Path) -> (Containers<Idle>, ContainerId, WorkDir) {
+    fn fenced(directory: &Path) -> (Containers, ContainerId, WorkDir) {
         let (mut containers, container) = (containers(directory, State::Prepared), spec().deploy.container);
         containers.fences = Fences::new(directory);
         fs::create_dir(directory.join(MARKERS)).unwrap();
@@ -564,7 +564,7 @@ mod tests {
     async fn a_renewal_of_the_fence_leaves_a_start_that_is_being_cancelled_alone() {
         let dir = tempfile::tempdir().unwrap();
         let (containers, container, work_dir) = fenced(dir.path());
-        containers.engine.found.mark_awaited(&work_dir).unwrap();
+        containers.idle().found.mark_awaited(&work_dir).unwrap();
         let adopted = async {
             let pending = containers.pending_start(container).await.unwrap().unwrap();
             *pending.started.lock().await = Some(tokio::spawn(std::future::pending()));
@@ -585,10 +585,10 @@ mod tests {
     async fn a_query_does_not_wait_for_an_engine_that_has_locked_the_container_meanwhile() {
         let dir = tempfile::tempdir().unwrap();
         let (mut containers, container, work_dir) = fenced(dir.path());
-        containers.engine.is_starting = true;
+        containers.idle_mut().is_starting = true;
         let mut query = pin!(containers.find(container));
         assert!(futures::poll!(&mut query).is_pending());
-        let found = containers.engine.found.clone();
+        let found = containers.idle().found.clone();
         let turn = containers.pending_starts.turn(container).await;
         let pending = containers.register_start(container, &found, turn).await.unwrap();
         let mut enters = pin!(containers.enter(container, &found, &pending, Default::default()));
@@ -602,7 +602,7 @@ mod tests {
     async fn two_callers_adopt_the_same_start_of_the_previous_process() {
         let dir = tempfile::tempdir().unwrap();
         let (containers, container, work_dir) = fenced(dir.path());
-        containers.engine.found.mark_awaited(&work_dir).unwrap();
+        containers.idle().found.mark_awaited(&work_dir).unwrap();
         let adopt = || async { containers.pending_start(container).await.unwrap().expect("its runtime waits") };
         tokio::select! {
             (one, other) = async { tokio::join!(adopt(), adopt()) } => assert!(Arc::ptr_eq(&one, &other)),

@@ -12,7 +12,6 @@ use serde::{Deserialize, Serialize};
 
 use super::Containers;
 use crate::disk::{read_json, write_json_synced};
-use crate::engine::Engine;
 use crate::network::zone::Zone;
 use crate::{Deploy, ErrorKind, ListedContainer, Port, Protocol};
 
@@ -66,7 +65,7 @@ fn key(port: &Port) -> (Protocol, u16) {
     (port.protocol, port.site)
 }
 
-impl<E: Engine> Containers<E> {
+impl Containers {
     /// Enforces the claims. A forward without a stored claim, as earlier releases leave them, becomes one.
     pub(crate) async fn with_port_owners(mut self, owners: Option<Arc<dyn PortOwners>>) -> Self {
         let Some(owners) = owners else { return self };
@@ -216,7 +215,7 @@ mod tests {
             let (dir, left) = (tempfile::tempdir().unwrap(), spec().deploy);
             let mut site =
                 containers(dir.path(), State::Absent).with_port_owners(Some(Arc::new(Only(left.container)))).await;
-            site.engine.is_gone = true;
+            site.idle_mut().is_gone = true;
             std::fs::create_dir_all(&site.config.state).unwrap();
             site.routes.forwards().open(left.address, &left.ports, site.config.range.gateway()).await.unwrap();
             site.keep_ports(&left);

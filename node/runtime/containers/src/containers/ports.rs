@@ -22,7 +22,6 @@ use super::entry_ports::EntryPorts;
 use super::port_claims::PortClaims;
 use crate::config::{WITHHELD, WithheldPorts};
 use crate::disk::{read_json, write_json_synced};
-use crate::engine::Engine;
 use crate::network::publish::{publish, unpublish};
 use crate::network::reservation::PortReservation;
 use crate::{Deploy, ErrorKind, ListedContainer, Port};
@@ -77,7 +76,7 @@ fn table(container: ContainerId) -> String {
     format!("godwit-late-{:.12}", container.to_string())
 }
 
-impl<E: Engine> Containers<E> {
+impl Containers {
     /// The ports of a container that lead to it at this site: all but those that are still taken.
     pub(super) fn served_ports(&self, deploy: &Deploy) -> Vec<Port> {
         let withheld: Option<WithheldPorts> = read_json(&self.config.withheld_file(deploy.container)).ok().flatten();
@@ -222,7 +221,7 @@ pub(super) mod tests {
     use super::*;
     use crate::State;
     use crate::config::EngineKind;
-    use crate::containers::testing::{Idle, containers};
+    use crate::containers::testing::containers;
     use crate::network::nft;
     use crate::spec::tests::spec;
 
@@ -237,7 +236,7 @@ pub(super) mod tests {
             let refused = containers.reserve(ContainerId([0xee; 16]), &ports, true).await;
             assert!(matches!(refused, Err(ErrorKind::PortTaken(_))), "{refused:?}");
 
-            containers.engine.is_gone = true;
+            containers.idle_mut().is_gone = true;
             containers.reserve(container, &ports, false).await.unwrap();
             assert!(is_free(), "it was only tried");
             containers.reserve(container, &ports, true).await.unwrap();
@@ -250,10 +249,10 @@ pub(super) mod tests {
     }
 
     /// The test's container, with its port limited to an address.
-    fn limited_to(address: &str, directory: &Path) -> (Containers<Idle>, Deploy) {
+    fn limited_to(address: &str, directory: &Path) -> (Containers, Deploy) {
         let (mut site, mut spec) = (containers(directory, State::Running), spec());
         spec.deploy.options.network.port_addresses.insert("8080/tcp".into(), [address.parse().unwrap()].into());
-        site.engine.found.spec = Some(spec.to_json().unwrap());
+        site.idle_mut().found.spec = Some(spec.to_json().unwrap());
         (site, spec.deploy)
     }
 
@@ -301,7 +300,7 @@ pub(super) mod tests {
             site.kind = EngineKind::Docker(dir.path().to_owned());
             site.check_claims(&rival).await.unwrap();
             provider.deploy.options.group = serde_json::from_str(r#"{"name": "a", "provides_network": true}"#).unwrap();
-            site.engine.found.spec = Some(provider.to_json().unwrap());
+            site.idle_mut().found.spec = Some(provider.to_json().unwrap());
             assert!(matches!(site.check_claims(&rival).await, Err(ErrorKind::PortTaken(8080))));
         });
     }

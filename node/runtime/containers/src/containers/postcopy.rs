@@ -25,7 +25,7 @@ const PLACING: Duration = Duration::from_secs(15);
 /// How long an engine may take to notice that a container's first process has exited.
 const NOTICING: Duration = Duration::from_secs(5);
 
-impl<E: Engine> Containers<E> {
+impl Containers {
     /// Waits until the container has all its pages, and its files are on disk.
     pub(super) async fn complete_postcopy(
         &self,
@@ -58,7 +58,7 @@ impl<E: Engine> Containers<E> {
             if news == SourceEvent::SourceSilent {
                 let _ = fs::write(&disturbed, "");
             }
-            handle.block_on(pause_or_unpause(&engine, &known, news));
+            handle.block_on(pause_or_unpause(&*engine, &known, news));
         };
         let filled = self.fetch_pages(container, dir, pages, found.pid, silent).await;
         if found.pid.is_some_and(|first| ran_out_of_memory(first, &cgroups)) {
@@ -149,7 +149,7 @@ impl<E: Engine> Containers<E> {
 }
 
 /// Pauses the container through the engine while its source is unreachable, and unpauses it afterwards.
-async fn pause_or_unpause(engine: &impl Engine, found: &Container, news: SourceEvent) {
+async fn pause_or_unpause(engine: &dyn Engine, found: &Container, news: SourceEvent) {
     let id = found.id.as_str();
     while let Err(cause) = engine.pause(id, news == SourceEvent::SourceSilent).await {
         tracing::warn!(container = id, ?news, %cause, "cannot pause or unpause the container during post-copy");
@@ -227,7 +227,7 @@ mod tests {
         let (freezer, frozen) = freezers.iter().find(|(file, _)| file.exists()).unwrap();
         fs::write(freezer, frozen).unwrap();
         let dir = tempfile::tempdir().unwrap();
-        let mut engine = containers(dir.path(), State::Running).engine;
+        let mut engine = containers(dir.path(), State::Running).idle().clone();
         engine.found.pid = Some(first.id());
         pause_or_unpause(&engine, &engine.found, SourceEvent::SourceBack).await;
         let state = fs::read_to_string(freezer).unwrap();
@@ -261,7 +261,7 @@ mod tests {
     async fn a_container_that_was_removed_lacks_nothing() {
         let dir = tempfile::tempdir().unwrap();
         let mut containers = containers(dir.path(), State::Running);
-        containers.engine.is_gone = true;
+        containers.idle_mut().is_gone = true;
         let filled = containers
             .complete_postcopy(spec().deploy.container, PathBuf::new(), PathBuf::new(), Completion::InPlace)
             .await;

@@ -15,7 +15,6 @@ use godwit_protocol::container::Kind;
 
 use super::Containers;
 use crate::blocking::on_thread;
-use crate::engine::Engine;
 use crate::migration::warm::WarmStore;
 use crate::monitor::has_spare_memory;
 use crate::{Deploy, ErrorKind, Spec};
@@ -27,7 +26,7 @@ const PRECOPY: Duration = Duration::from_secs(900);
 /// pages are sent again, so only a broken stream should outlast this.
 const LAST_PAGES: Duration = Duration::from_secs(3);
 
-impl<E: Engine> Containers<E> {
+impl Containers {
     /// Starts to receive the memory of the container that `dir` specifies, in place of an earlier stream.
     pub(super) async fn begin_memory(
         &self,

@@ -18,7 +18,7 @@ use super::needs::NeedsBook;
 use super::pending_start::PendingStart;
 use super::{Containers, checkpoint_dir};
 use crate::blocking::on_thread;
-use crate::engine::{Container, Engine};
+use crate::engine::Container;
 use crate::migration::restore::Completion;
 use crate::migration::saved::{PageServer, Unpacked};
 use crate::migration::slept::await_due_timers;
@@ -48,7 +48,7 @@ fn has_volumes_first(deploy: &Deploy) -> bool {
         || options.pod_volumes().is_some_and(|it| !it.mounts.is_empty())
 }
 
-impl<E: Engine> Containers<E> {
+impl Containers {
     pub(super) async fn recover_from(
         &self,
         checkpoint: Arc<Unpacked>,

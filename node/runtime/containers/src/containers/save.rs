@@ -62,7 +62,7 @@ const ATTEMPTS: u32 = 3;
 /// a checkpoint without that event is better than none.
 const FREEZES_WITH_EVENTS: u32 = 8;
 
-impl<E: Engine> Containers<E> {
+impl Containers {
     /// Saves a container that runs, or a group of which a member runs.
     pub(super) async fn save_into(
         &self,
@@ -97,7 +97,7 @@ impl<E: Engine> Containers<E> {
         }
     }
 
-    async fn save_job(&self, leader: ContainerId, saver: &Saver, dir: PathBuf) -> Result<SaveJob<E>, ErrorKind> {
+    async fn save_job(&self, leader: ContainerId, saver: &Saver, dir: PathBuf) -> Result<SaveJob, ErrorKind> {
         let containers = [&[leader][..], &saver.state().followers].concat();
         let members = all(containers.iter().map(|id| self.member_to_save(*id, dir.join(id.to_string())))).await;
         let mut members = members.map_err(|cause| match cause {
@@ -163,7 +163,7 @@ impl<E: Engine> Containers<E> {
         Ok(SavedMember { container, spec, found, init, needs, dir, sleep, checkpoint })
     }
 
-    async fn perform_save(&self, job: SaveJob<E>, saver: Saver, with_memory: bool) -> Result<Saved, ErrorKind> {
+    async fn perform_save(&self, job: SaveJob, saver: Saver, with_memory: bool) -> Result<Saved, ErrorKind> {
         self.check_no_other_writer(&job.members).await?;
         let running: Vec<_> =
             job.running().iter().map(|(one, _)| (one.spec.deploy.clone(), one.found.clone())).collect();
@@ -230,8 +230,8 @@ struct Released {
 type HookRequest = oneshot::Sender<oneshot::Sender<Result<Vec<Released>, ErrorKind>>>;
 
 /// One checkpoint. Its methods block.
-struct SaveJob<E> {
-    engine: E,
+struct SaveJob {
+    engine: Arc<dyn Engine>,
     config: Config,
     routes: Routes,
     fences: Fences,
@@ -309,7 +309,7 @@ fn add_root(sender: &mut Sender, members: &[Vec<Id>]) -> io::Result<Id> {
     if let [only] = nodes[..] { Ok(only) } else { sender.node(GROUP, nodes) }
 }
 
-impl<E: Engine> SaveJob<E> {
+impl SaveJob {
     fn run(&self, saver: &mut SaverState, memory: Option<HookRequest>) -> Result<Saved, ErrorKind> {
         saver.sender.begin().map_err(ErrorKind::Pack)?;
         if let Some(last) = saver.last_dump.take().filter(|_| saver.skips_idle && memory.is_some())

@@ -16,7 +16,6 @@ use serde::{Deserialize, Serialize};
 use super::{Containers, millis};
 use crate::blocking::on_thread;
 use crate::disk::{read_json, write_json};
-use crate::engine::Engine;
 use crate::migration::dump;
 use crate::migration::process::Init;
 use crate::migration::work_dir::WorkDir;
@@ -50,7 +49,7 @@ impl FreezeRecord {
     }
 }
 
-impl<E: Engine> Containers<E> {
+impl Containers {
     /// A stream on which the memory of a running container is pre-copied, in place of an earlier one.
     pub(super) async fn start_precopy(
         &self,

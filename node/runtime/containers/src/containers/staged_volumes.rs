@@ -16,7 +16,6 @@ use super::kept_volumes::{KEPT, as_removed, each_volume, kept_name};
 use super::volume_dirs::VolumeDirs;
 use crate::copy::scratch;
 use crate::disk::sync;
-use crate::engine::Engine;
 use crate::migration::saved::Unpacked;
 use crate::tree_move::{delete_blocking, delete_tree, rename_synced};
 use crate::{ErrorKind, State};
@@ -68,7 +67,7 @@ fn entries(directory: &Path) -> io::Result<Vec<std::ffi::OsString>> {
     fs::read_dir(directory)?.map(|entry| Ok(entry?.file_name())).collect()
 }
 
-impl<E: Engine> Containers<E> {
+impl Containers {
     /// Keeps the staged volumes of a container that is being removed, unless it has come up since. Idempotent.
     pub(super) async fn settle_staged(&self, container: ContainerId, found: State) -> Result<(), ErrorKind> {
         let staged = staged_dir(&self.config.state, container);

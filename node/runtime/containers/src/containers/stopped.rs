@@ -10,10 +10,10 @@ use godwit_os::file::WriteOptions;
 use godwit_protocol::ContainerId;
 
 use super::Containers;
-use crate::engine::{Container, Engine};
+use crate::engine::Container;
 use crate::{ErrorKind, State};
 
-impl<E: Engine> Containers<E> {
+impl Containers {
     pub(super) fn stopped_flag(&self, container: ContainerId) -> PathBuf {
         self.config.state.join("stopped").join(container.to_string())
     }

@@ -11,14 +11,14 @@ use parking_lot::MutexGuard;
 use super::Containers;
 use crate::blocking::on_thread;
 use crate::disk::tree_size;
-use crate::engine::{Container, Engine};
+use crate::engine::Container;
 use crate::migration::saved::Unpacked;
 use crate::{Description, ErrorKind, Spec, State};
 
 /// Until the engine starts a container, a prune may remove it, its image or its network, and another program may take its port.
 const ATTEMPTS: u32 = 3;
 
-impl<E: Engine> Containers<E> {
+impl Containers {
     pub(super) fn takeovers(&self) -> MutexGuard<'_, HashMap<ContainerId, PathBuf>> {
         self.takeovers.lock()
     }

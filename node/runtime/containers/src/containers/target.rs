@@ -35,7 +35,7 @@ pub(super) const KILLED: i64 = 137;
 /// compete with CRIU's last steps.
 const FETCH_AHEAD_AFTER: Duration = Duration::from_millis(8);
 
-impl<E: Engine> Containers<E> {
+impl Containers {
     pub(super) fn target_work_dir(&self, container: ContainerId) -> WorkDir {
         WorkDir::arriving(&self.config.run, &self.config.state, container)
     }
@@ -226,7 +226,7 @@ impl<E: Engine> Containers<E> {
         found: &Container,
         container: ContainerId,
         dir: PathBuf,
-    ) -> Result<RestoreJob<E>, ErrorKind> {
+    ) -> Result<RestoreJob, ErrorKind> {
         let info = CheckpointInfo::read(&dir, container)?;
         let stdio = info.stdio.clone().ok_or_else(|| ErrorKind::Incomplete(dir.clone()))?.streams();
         let limits = self.config.site_limits(container)?;
@@ -369,8 +369,8 @@ pub(super) fn root_cause(work_dir: &WorkDir, cause: ErrorKind) -> ErrorKind {
 }
 
 /// The blocking part of a restore.
-pub(super) struct RestoreJob<E> {
-    engine: E,
+pub(super) struct RestoreJob {
+    engine: Arc<dyn Engine>,
     found: Container,
     work_dir: WorkDir,
     pending: Arc<PendingStart>,
@@ -381,7 +381,7 @@ pub(super) struct RestoreJob<E> {
     dir: PathBuf,
 }
 
-impl<E: Engine> RestoreJob<E> {
+impl RestoreJob {
     fn run(self, files: Option<Incoming>, pages: &Path) -> Result<(), ErrorKind> {
         let began = Instant::now();
         let (replay, store) = self.load(files)?;
@@ -429,7 +429,7 @@ impl<E: Engine> RestoreJob<E> {
         let import = self.pending.log().take();
         let mut replay = match import.map(LiveImport::stop).transpose()? {
             Some(replay) => Some(replay),
-            None => self.pending.replay(&self.engine, &self.found, &self.work_dir)?,
+            None => self.pending.replay(&*self.engine, &self.found, &self.work_dir)?,
         };
         if let Some(replay) = &mut replay {
             self.count(replay.bytes());

@@ -1,11 +1,14 @@
 //! A test double for [`Engine`]: it has one container, in the state that a test sets, and refuses every change.
 
+use std::any::Any;
 use std::fs::File;
 use std::future::pending;
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
+use async_trait::async_trait;
 use futures::stream::BoxStream;
 use godwit_protocol::{Bytes, ContainerId, ImageId, MeshId};
 use parking_lot::Mutex;
@@ -30,7 +33,7 @@ pub struct Idle {
 }
 
 /// The container of [`spec`], whose address is not one of this mesh: no test touches the machine's routes.
-pub fn containers(directory: &Path, state: State) -> Containers<Idle> {
+pub fn containers(directory: &Path, state: State) -> Containers {
     let range = Range { network: Ipv4Addr::new(192, 0, 2, 0), prefix: 24, six: Ipv6Addr::UNSPECIFIED };
     let found = Container {
         was_oom_killed: false,
@@ -56,7 +59,7 @@ pub fn containers(directory: &Path, state: State) -> Containers<Idle> {
         kind: EngineKind::Runc,
         devices: Default::default(),
         hooks: Default::default(),
-        engine: Idle { found, is_starting: false, is_gone: false },
+        engine: Arc::new(Idle { found, is_starting: false, is_gone: false }),
         sleepers: super::Sleepers::open(&config),
         config,
         routes: Routes::open(range).unwrap(),
@@ -82,69 +85,86 @@ pub fn containers(directory: &Path, state: State) -> Containers<Idle> {
     }
 }
 
-/// What no test asks for.
-macro_rules! refuse {
-    ($($name:ident($($argument:ty),*) -> $answer:ty;)*) => {$(
-        async fn $name(&self, $(_: $argument),*) -> Result<$answer, ErrorKind> {
-            Err(ErrorKind::Unsupported(stringify!($name).into()))
-        }
-    )*};
+impl Containers {
+    pub fn idle(&self) -> &Idle {
+        (&*self.engine as &dyn Any).downcast_ref().unwrap()
+    }
+
+    /// A task that already has the engine does not see the change.
+    pub fn idle_mut(&mut self) -> &mut Idle {
+        self.engine = Arc::new(self.idle().clone());
+        (Arc::get_mut(&mut self.engine).unwrap() as &mut dyn Any).downcast_mut().unwrap()
+    }
 }
 
-impl Engine for Idle {
-    async fn ids(&self, _: Option<ContainerId>) -> Result<Vec<(ContainerId, String)>, ErrorKind> {
-        let only = (self.found.spec()?.deploy.container, self.found.id.clone());
-        Ok(Some(only).filter(|_| !self.is_gone).into_iter().collect())
-    }
+/// Implements [`Engine`] with the methods in braces, and with refusals for those that no test asks for.
+macro_rules! implement_engine {
+    ({ $($methods:tt)* } $($name:ident($($argument:ty),*) -> $answer:ty;)*) => {
+        #[async_trait]
+        impl Engine for Idle {
+            $($methods)*
 
-    async fn inspect(&self, _: &str) -> Result<Container, ErrorKind> {
-        if self.is_starting {
-            pending::<()>().await;
+            $(async fn $name(&self, $(_: $argument),*) -> Result<$answer, ErrorKind> {
+                Err(ErrorKind::Unsupported(stringify!($name).into()))
+            })*
         }
-        Ok(self.found.clone())
+    };
+}
+
+implement_engine! {
+    {
+        async fn ids(&self, _: Option<ContainerId>) -> Result<Vec<(ContainerId, String)>, ErrorKind> {
+            let only = (self.found.spec()?.deploy.container, self.found.id.clone());
+            Ok(Some(only).filter(|_| !self.is_gone).into_iter().collect())
+        }
+
+        async fn inspect(&self, _: &str) -> Result<Container, ErrorKind> {
+            if self.is_starting {
+                pending::<()>().await;
+            }
+            Ok(self.found.clone())
+        }
+
+        async fn enter(&self, _: &Container) -> Result<Starting, ErrorKind> {
+            Ok(tokio::spawn(pending()))
+        }
+
+        async fn adopt(&self, _: &str) {}
+
+        fn replay_to(&self, _: &Container, _: [File; 2]) -> Result<Output, ErrorKind> {
+            Err(ErrorKind::Unsupported("replay_to".into()))
+        }
+
+        fn bundle(&self, _: &Container) -> Result<PathBuf, ErrorKind> {
+            Err(ErrorKind::Unsupported("bundle".into()))
+        }
+
+        fn records(&self, _: &Container) -> Result<PathBuf, ErrorKind> {
+            Err(ErrorKind::Unsupported("records".into()))
+        }
+
+        fn drain(&self, _: &[File], _: &Path) -> io::Result<()> {
+            Ok(())
+        }
     }
 
-    async fn enter(&self, _: &Container) -> Result<Starting, ErrorKind> {
-        Ok(tokio::spawn(pending()))
-    }
-
-    async fn adopt(&self, _: &str) {}
-
-    fn replay_to(&self, _: &Container, _: [File; 2]) -> Result<Output, ErrorKind> {
-        Err(ErrorKind::Unsupported("replay_to".into()))
-    }
-
-    fn bundle(&self, _: &Container) -> Result<PathBuf, ErrorKind> {
-        Err(ErrorKind::Unsupported("bundle".into()))
-    }
-
-    fn records(&self, _: &Container) -> Result<PathBuf, ErrorKind> {
-        Err(ErrorKind::Unsupported("records".into()))
-    }
-
-    fn drain(_: &[File], _: &Path) -> io::Result<()> {
-        Ok(())
-    }
-
-    refuse! {
-        create(&Spec) -> String;
-        start(&Container) -> ();
-        stop(&Container) -> ();
-        pause(&str, bool) -> ();
-        remove(&str) -> ();
-        clear(&Container) -> ();
-        obtain_image(&str) -> ImageId;
-        has_image(ImageId) -> bool;
-        image_size(ImageId) -> u64;
-        images() -> Vec<Layered>;
-        save_image(ImageId, PathBuf) -> ();
-        load_image(ImageId, PathBuf) -> ();
-        add_image(PathBuf, Option<String>) -> (ImageId, Vec<String>);
-        can_enter() -> ();
-        connect(&Container, u32) -> ();
-        settle(&str) -> ();
-        logs(&Container, Logs) -> BoxStream<'static, Result<LogLine, ErrorKind>>;
-        usage() -> Vec<UsageCounters>;
-        memory_of(&str) -> Bytes;
-    }
+    create(&Spec) -> String;
+    start(&Container) -> ();
+    stop(&Container) -> ();
+    pause(&str, bool) -> ();
+    remove(&str) -> ();
+    clear(&Container) -> ();
+    obtain_image(&str) -> ImageId;
+    has_image(ImageId) -> bool;
+    image_size(ImageId) -> u64;
+    images() -> Vec<Layered>;
+    save_image(ImageId, PathBuf) -> ();
+    load_image(ImageId, PathBuf) -> ();
+    add_image(PathBuf, Option<String>) -> (ImageId, Vec<String>);
+    can_enter() -> ();
+    connect(&Container, u32) -> ();
+    settle(&str) -> ();
+    logs(&Container, Logs) -> BoxStream<'static, Result<LogLine, ErrorKind>>;
+    usage() -> Vec<UsageCounters>;
+    memory_of(&str) -> Bytes;
 }

@@ -12,12 +12,12 @@ use oci_spec::runtime::Spec as Bundle;
 use super::Containers;
 use super::pending_start::PendingStart;
 use crate::blocking::on_thread;
-use crate::engine::{Container, Engine};
+use crate::engine::Container;
 use crate::migration::file_sync::Settling;
 use crate::migration::file_sync::tmpfs::IncomingTmpfs;
 use crate::{ErrorKind, State};
 
-impl<E: Engine> Containers<E> {
+impl Containers {
     /// None if the target expects them in CRIU's images.
     pub(super) async fn synced_tmpfs(
         &self,

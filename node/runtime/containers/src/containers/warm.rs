@@ -16,7 +16,7 @@ use godwit_protocol::ContainerId;
 use super::Containers;
 use super::source::Precopy;
 use crate::blocking::on_thread;
-use crate::engine::{Container, Engine};
+use crate::engine::Container;
 use crate::logs::known::KnownLog;
 use crate::migration::file_sync::tmpfs::IncomingTmpfs;
 use crate::migration::process::{Init, by_descriptor};
@@ -29,7 +29,7 @@ const READING_PAGES: Duration = Duration::from_secs(2);
 /// The longest time for reading files, which may come from a slow disk.
 const READING_FILES: Duration = Duration::from_millis(500);
 
-impl<E: Engine> Containers<E> {
+impl Containers {
     /// Keeps warm copies in this store. Without one, none are kept.
     #[must_use]
     pub fn with_warm(self, warm: WarmStore) -> Self {

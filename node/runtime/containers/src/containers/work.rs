@@ -9,11 +9,10 @@ use procfs::process::Process;
 
 use super::Containers;
 use crate::blocking::{QUICK, on_thread, within};
-use crate::engine::Engine;
 use crate::network::{unanswered, watchers};
 use crate::{Answer, ErrorKind};
 
-impl<E: Engine> Containers<E> {
+impl Containers {
     /// Calls `measure` with the container's init process. A container that does not run has the default.
     pub(super) fn measure_work<T: Default + Send + 'static>(
         &self,

@@ -5,13 +5,15 @@ pub mod docker;
 pub mod kubernetes;
 pub mod runc;
 
+use std::any::Any;
 use std::fs::File;
-use std::future::Future;
 use std::io;
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use futures::stream::BoxStream;
 use godwit_layer::Form;
 use godwit_options::error::chain;
@@ -41,179 +43,163 @@ const ASIDE: &str = ".previous";
 /// The directory of the open updates' journals, in the state directory.
 pub(crate) const UPDATES: &str = "updates";
 
-/// An engine. It is cheap to clone.
-pub trait Engine: Clone + Send + Sync + 'static {
+/// An engine. It is used as a trait object, so that the code above it is compiled once.
+#[async_trait]
+pub trait Engine: Any + Send + Sync {
     /// The mesh's containers, or this one of them, with the engine's own ids.
-    fn ids(
-        &self,
-        only: Option<ContainerId>,
-    ) -> impl Future<Output = Result<Vec<(ContainerId, String)>, ErrorKind>> + Send;
+    async fn ids(&self, only: Option<ContainerId>) -> Result<Vec<(ContainerId, String)>, ErrorKind>;
 
     /// A container by the engine's id; [`ErrorKind::Absent`] if there is none.
-    fn inspect(&self, id: &str) -> impl Future<Output = Result<Container, ErrorKind>> + Send;
+    async fn inspect(&self, id: &str) -> Result<Container, ErrorKind>;
 
     /// Creates a container; the engine's id for it.
-    fn create(&self, spec: &Spec) -> impl Future<Output = Result<String, ErrorKind>> + Send;
+    async fn create(&self, spec: &Spec) -> Result<String, ErrorKind>;
 
     /// Runs a container from its beginning.
-    fn start(&self, found: &Container) -> impl Future<Output = Result<(), ErrorKind>> + Send;
+    async fn start(&self, found: &Container) -> Result<(), ErrorKind>;
 
     /// Asks a container to end, and ends it after ten seconds.
-    fn stop(&self, found: &Container) -> impl Future<Output = Result<(), ErrorKind>> + Send;
+    async fn stop(&self, found: &Container) -> Result<(), ErrorKind>;
 
     /// Has a container stand, or go on.
-    fn pause(&self, id: &str, stands: bool) -> impl Future<Output = Result<(), ErrorKind>> + Send;
+    async fn pause(&self, id: &str, stands: bool) -> Result<(), ErrorKind>;
 
     /// Removes a container with its files, running or not.
-    fn remove(&self, id: &str) -> impl Future<Output = Result<(), ErrorKind>> + Send;
+    async fn remove(&self, id: &str) -> Result<(), ErrorKind>;
 
     /// Begins to save the image of a container that will not run for a while, if the engine's own cleanup could delete it.
     fn keep_image(&self, _container: ContainerId) {}
 
     /// Waits until a container that the engine's own cleanup has removed is created again, or until that has failed.
-    fn await_repair(&self, _container: ContainerId) -> impl Future<Output = ()> + Send {
-        std::future::ready(())
-    }
+    async fn await_repair(&self, _container: ContainerId) {}
 
     /// Clears away what the engine itself has forgotten of a container that was removed.
-    fn clear(&self, found: &Container) -> impl Future<Output = Result<(), ErrorKind>> + Send;
+    async fn clear(&self, found: &Container) -> Result<(), ErrorKind>;
 
     /// The image of that name, which is fetched if it is absent and the engine can.
-    fn obtain_image(&self, reference: &str) -> impl Future<Output = Result<ImageId, ErrorKind>> + Send;
+    async fn obtain_image(&self, reference: &str) -> Result<ImageId, ErrorKind>;
 
     /// As [`Self::obtain_image`], by the pull policy and with the logins of a Pod's template.
-    fn obtain_pod_image(
-        &self,
-        reference: &str,
-        _pod: &godwit_options::PodOptions,
-    ) -> impl Future<Output = Result<ImageId, ErrorKind>> + Send {
-        self.obtain_image(reference)
+    async fn obtain_pod_image(&self, reference: &str, _pod: &godwit_options::PodOptions) -> Result<ImageId, ErrorKind> {
+        self.obtain_image(reference).await
     }
 
     /// Pulls the image of that name, even if there is one.
-    fn pull_image(&self, _reference: &str) -> impl Future<Output = Result<ImageId, ErrorKind>> + Send {
-        std::future::ready(Err(no_updates()))
+    async fn pull_image(&self, _reference: &str) -> Result<ImageId, ErrorKind> {
+        Err(no_updates())
     }
 
     /// As [`Self::pull_image`], without the host's logins.
-    fn pull_anonymously(&self, _reference: &str) -> impl Future<Output = Result<ImageId, ErrorKind>> + Send {
-        std::future::ready(Err(no_updates()))
+    async fn pull_anonymously(&self, _reference: &str) -> Result<ImageId, ErrorKind> {
+        Err(no_updates())
     }
 
     /// Whether a registry gives this very image without a login. `reference` is a name that it has here.
-    fn is_public(&self, _reference: &str, _image: ImageId) -> impl Future<Output = Result<bool, ErrorKind>> + Send {
-        std::future::ready(Ok(false))
+    async fn is_public(&self, _reference: &str, _image: ImageId) -> Result<bool, ErrorKind> {
+        Ok(false)
     }
 
     /// Hides a stopped container from [`Self::ids`], so that its next revision can be created; or undoes that.
-    fn set_aside(&self, _found: &Container, _is_aside: bool) -> impl Future<Output = Result<(), ErrorKind>> + Send {
-        std::future::ready(Err(no_updates()))
+    async fn set_aside(&self, _found: &Container, _is_aside: bool) -> Result<(), ErrorKind> {
+        Err(no_updates())
     }
 
     /// The container that is set aside, with an id that [`Self::remove`] accepts.
-    fn find_aside(&self, _container: ContainerId) -> impl Future<Output = Result<Option<Container>, ErrorKind>> + Send {
-        std::future::ready(Ok(None))
+    async fn find_aside(&self, _container: ContainerId) -> Result<Option<Container>, ErrorKind> {
+        Ok(None)
     }
 
     /// Applies the CPU and memory limits of a specification to a container, running or not, and stores that specification.
-    fn adjust(&self, _found: &Container, _spec: &Spec) -> impl Future<Output = Result<(), ErrorKind>> + Send {
-        std::future::ready(Err(no_updates()))
+    async fn adjust(&self, _found: &Container, _spec: &Spec) -> Result<(), ErrorKind> {
+        Err(no_updates())
     }
 
     /// The image of that name, if it is present.
-    fn image_named(&self, _reference: &str) -> impl Future<Output = Result<Option<ImageId>, ErrorKind>> + Send {
-        std::future::ready(Ok(None))
+    async fn image_named(&self, _reference: &str) -> Result<Option<ImageId>, ErrorKind> {
+        Ok(None)
     }
 
     /// The first processes of the health checks that the engine itself is running in a container.
-    fn running_checks(&self, _id: &str) -> impl Future<Output = Result<Vec<i32>, ErrorKind>> + Send {
-        std::future::ready(Ok(Vec::new()))
+    async fn running_checks(&self, _id: &str) -> Result<Vec<i32>, ErrorKind> {
+        Ok(Vec::new())
     }
 
     /// The health check that an image declares.
-    fn image_health(&self, _image: ImageId) -> impl Future<Output = Result<Option<HealthCheck>, ErrorKind>> + Send {
-        std::future::ready(Ok(None))
+    async fn image_health(&self, _image: ImageId) -> Result<Option<HealthCheck>, ErrorKind> {
+        Ok(None)
     }
 
     /// The time of an image's build in the form of RFC 3339, if its configuration has one.
-    fn image_built(&self, _image: ImageId) -> impl Future<Output = Result<Option<String>, ErrorKind>> + Send {
-        std::future::ready(Ok(None))
+    async fn image_built(&self, _image: ImageId) -> Result<Option<String>, ErrorKind> {
+        Ok(None)
     }
 
     /// The ports that an image exposes, such as `80/tcp`.
-    fn image_ports(&self, _image: ImageId) -> impl Future<Output = Result<Vec<String>, ErrorKind>> + Send {
-        std::future::ready(Ok(Vec::new()))
+    async fn image_ports(&self, _image: ImageId) -> Result<Vec<String>, ErrorKind> {
+        Ok(Vec::new())
     }
 
     /// Whether an image declares a volume.
-    fn image_has_volumes(&self, _image: ImageId) -> impl Future<Output = Result<bool, ErrorKind>> + Send {
-        std::future::ready(Ok(false))
+    async fn image_has_volumes(&self, _image: ImageId) -> Result<bool, ErrorKind> {
+        Ok(false)
     }
 
     /// Whether an image is here.
-    fn has_image(&self, image: ImageId) -> impl Future<Output = Result<bool, ErrorKind>> + Send;
+    async fn has_image(&self, image: ImageId) -> Result<bool, ErrorKind>;
 
     /// How many bytes an image has; [`ErrorKind::ImageAbsent`].
-    fn image_size(&self, image: ImageId) -> impl Future<Output = Result<u64, ErrorKind>> + Send;
+    async fn image_size(&self, image: ImageId) -> Result<u64, ErrorKind>;
 
     /// The disk space of an image in bytes, with the layers that it shares.
-    fn image_disk_size(&self, image: ImageId) -> impl Future<Output = Result<u64, ErrorKind>> + Send {
-        self.image_size(image)
+    async fn image_disk_size(&self, image: ImageId) -> Result<u64, ErrorKind> {
+        self.image_size(image).await
     }
 
     /// Gives an image a further name.
-    fn tag_image(&self, _image: ImageId, _name: String) -> impl Future<Output = Result<(), ErrorKind>> + Send {
-        std::future::ready(Err(ErrorKind::Unsupported("this engine cannot name images".into())))
+    async fn tag_image(&self, _image: ImageId, _name: String) -> Result<(), ErrorKind> {
+        Err(ErrorKind::Unsupported("this engine cannot name images".into()))
     }
 
     /// Removes this name of an image, and the image if it then has no name and no container. A no-op if it is absent.
-    fn remove_image(
-        &self,
-        _image: ImageId,
-        _name: Option<String>,
-    ) -> impl Future<Output = Result<(), ErrorKind>> + Send {
-        std::future::ready(Err(ErrorKind::Unsupported("this engine cannot remove images".into())))
+    async fn remove_image(&self, _image: ImageId, _name: Option<String>) -> Result<(), ErrorKind> {
+        Err(ErrorKind::Unsupported("this engine cannot remove images".into()))
     }
 
     /// See [`ImageOps::images`](super::traits::ImageOps::images).
-    fn images(&self) -> impl Future<Output = Result<Vec<Layered>, ErrorKind>> + Send;
+    async fn images(&self) -> Result<Vec<Layered>, ErrorKind>;
 
     /// See [`ImageOps::named_images`](super::traits::ImageOps::named_images).
-    fn named_images(&self) -> impl Future<Output = Result<Vec<NamedImage>, ErrorKind>> + Send {
-        std::future::ready(Ok(Vec::new()))
+    async fn named_images(&self) -> Result<Vec<NamedImage>, ErrorKind> {
+        Ok(Vec::new())
     }
 
     /// See [`ImageOps::save_image`](super::traits::ImageOps::save_image).
-    fn save_image(&self, image: ImageId, dir: PathBuf) -> impl Future<Output = Result<(), ErrorKind>> + Send;
+    async fn save_image(&self, image: ImageId, dir: PathBuf) -> Result<(), ErrorKind>;
 
     /// See [`ImageOps::load_image`](super::traits::ImageOps::load_image).
-    fn load_image(&self, image: ImageId, dir: PathBuf) -> impl Future<Output = Result<(), ErrorKind>> + Send;
+    async fn load_image(&self, image: ImageId, dir: PathBuf) -> Result<(), ErrorKind>;
 
     /// See [`ImageOps::add_image`](super::traits::ImageOps::add_image).
-    fn add_image(
-        &self,
-        archive: PathBuf,
-        name: Option<String>,
-    ) -> impl Future<Output = Result<(ImageId, Vec<String>), ErrorKind>> + Send;
+    async fn add_image(&self, archive: PathBuf, name: Option<String>) -> Result<(ImageId, Vec<String>), ErrorKind>;
 
     /// Refuses, with the reason, if it cannot start containers whose images are still to come.
-    fn can_enter(&self) -> impl Future<Output = Result<(), ErrorKind>> + Send;
+    async fn can_enter(&self) -> Result<(), ErrorKind>;
 
     /// As [`Self::can_enter`], for a container that has run already.
-    fn can_reenter(&self, _found: &Container) -> impl Future<Output = Result<(), ErrorKind>> + Send {
-        self.can_enter()
+    async fn can_reenter(&self, _found: &Container) -> Result<(), ErrorKind> {
+        self.can_enter().await
     }
 
     /// Starts a container that was created as far as it goes without images: our OCI runtime waits for them.
-    fn enter(&self, found: &Container) -> impl Future<Output = Result<Starting, ErrorKind>> + Send;
+    async fn enter(&self, found: &Container) -> Result<Starting, ErrorKind>;
 
     /// Frees what [`Self::enter`] has taken for a container that has arrived without processes. Its files and its log stay.
-    fn clear_cancelled_start(&self, _container: ContainerId) -> impl Future<Output = Result<(), ErrorKind>> + Send {
-        std::future::ready(Ok(()))
+    async fn clear_cancelled_start(&self, _container: ContainerId) -> Result<(), ErrorKind> {
+        Ok(())
     }
 
     /// Makes the network of a container that waits for its images, by a process in it, unless that is done.
-    fn connect(&self, found: &Container, holder: u32) -> impl Future<Output = Result<(), ErrorKind>> + Send;
+    async fn connect(&self, found: &Container, holder: u32) -> Result<(), ErrorKind>;
 
     /// Where it takes what a container has written elsewhere, whose output will go to these two streams.
     ///
@@ -222,20 +208,20 @@ pub trait Engine: Clone + Send + Sync + 'static {
     fn replay_to(&self, found: &Container, output: [File; 2]) -> Result<Output, ErrorKind>;
 
     /// A line as it stands in this engine's logs.
-    fn log_line(logged: &Logged) -> Vec<u8> {
+    fn log_line(&self, logged: &Logged) -> Vec<u8> {
         logged.by_conmon()
     }
 
     /// The writable layer of a container, which need not run.
-    fn find_layer(&self, found: &Container) -> impl Future<Output = Result<PathBuf, ErrorKind>> + Send {
-        std::future::ready(found.upper().ok_or_else(not_overlay))
+    async fn find_layer(&self, found: &Container) -> Result<PathBuf, ErrorKind> {
+        found.upper().ok_or_else(not_overlay)
     }
 
     /// The container that waited runs: returns when the engine knows it as its own.
-    fn adopt(&self, id: &str) -> impl Future<Output = ()> + Send;
+    async fn adopt(&self, id: &str);
 
     /// The container that came has all that it needs: sees to it that the engine still knows it after a restart.
-    fn settle(&self, id: &str) -> impl Future<Output = Result<(), ErrorKind>> + Send;
+    async fn settle(&self, id: &str) -> Result<(), ErrorKind>;
 
     /// The `config.json` of a container that runs.
     ///
@@ -263,17 +249,17 @@ pub trait Engine: Clone + Send + Sync + 'static {
     }
 
     /// Refuses a container that a handoff may not bring here. A takeover does not ask: its container runs nowhere else.
-    fn check_arrival(&self, _spec: &Spec) -> impl Future<Output = Result<(), ErrorKind>> + Send {
-        std::future::ready(Ok(()))
+    async fn check_arrival(&self, _spec: &Spec) -> Result<(), ErrorKind> {
+        Ok(())
     }
 
     /// Sends a Pod's container its stop signal, or any container SIGKILL, without waiting for its exit.
-    fn signal(&self, found: &Container, kills: bool) -> impl Future<Output = Result<(), ErrorKind>> + Send {
-        std::future::ready(if kills {
+    async fn signal(&self, found: &Container, kills: bool) -> Result<(), ErrorKind> {
+        if kills {
             found.pid.ok_or(ErrorKind::NotRunning).and_then(Init::of).map(Init::kill)
         } else {
             Err(ErrorKind::Unsupported("this engine has no Pods".into()))
-        })
+        }
     }
 
     /// Whether it runs its containers in Pods. It then runs no others.
@@ -301,7 +287,7 @@ pub trait Engine: Clone + Send + Sync + 'static {
     ///
     /// # Errors
     /// It does not get there in time.
-    fn drain(pipes: &[File], log: &Path) -> io::Result<()>;
+    fn drain(&self, pipes: &[File], log: &Path) -> io::Result<()>;
 
     /// As [`Self::logs`], with each line's time and a space before it; none if the times do not survive a move.
     fn timed_logs(&self, _found: &Container, _logs: Logs) -> Option<BoxStream<'static, Result<LogLine, ErrorKind>>> {
@@ -309,17 +295,17 @@ pub trait Engine: Clone + Send + Sync + 'static {
     }
 
     /// What a container has written to its output.
-    fn logs(
+    async fn logs(
         &self,
         found: &Container,
         logs: Logs,
-    ) -> impl Future<Output = Result<BoxStream<'static, Result<LogLine, ErrorKind>>, ErrorKind>> + Send;
+    ) -> Result<BoxStream<'static, Result<LogLine, ErrorKind>>, ErrorKind>;
 
     /// What the running containers use.
-    fn usage(&self) -> impl Future<Output = Result<Vec<UsageCounters>, ErrorKind>> + Send;
+    async fn usage(&self) -> Result<Vec<UsageCounters>, ErrorKind>;
 
     /// The memory of one that runs, without page cache.
-    fn memory_of(&self, id: &str) -> impl Future<Output = Result<Bytes, ErrorKind>> + Send;
+    async fn memory_of(&self, id: &str) -> Result<Bytes, ErrorKind>;
 }
 
 /// What one running container has used so far.
@@ -360,7 +346,7 @@ pub struct Container {
 }
 
 impl Container {
-    pub(crate) fn foreign_processes<E: Engine>(&self, engine: &E) -> ForeignProcesses {
+    pub(crate) fn foreign_processes(&self, engine: &Arc<dyn Engine>) -> ForeignProcesses {
         let (engine, id, tokio) = (engine.clone(), self.id.clone(), Handle::current());
         ForeignProcesses::with_checks(move || {
             tokio.block_on(async { timeout(scaled(QUICK), engine.running_checks(&id)).await.ok()?.ok() })

@@ -125,7 +125,7 @@ pub fn keep(mut log: Follower, into: &Path) -> Result<(), ErrorKind> {
 }
 
 /// Makes the lines of [`keep`] the log of a container that has never been started, in its engine's format.
-pub(crate) fn place(from: &Path, log: &Path, format: fn(&Logged) -> Vec<u8>) -> Result<(), ErrorKind> {
+pub(crate) fn place(from: &Path, log: &Path, format: impl Fn(&Logged) -> Vec<u8>) -> Result<(), ErrorKind> {
     let write = || {
         let mut file = BufWriter::new(File::create(log)?);
         for line in BufReader::new(File::open(from)?).split(b'\n') {

@@ -18,7 +18,6 @@ use super::checkpoint_dir::JSON_MAX;
 use crate::blocking::on_thread;
 use crate::config::{AssignedDevices, Config, EngineKind};
 use crate::disk::{read_at_most, read_json, write_json, write_json_synced};
-use crate::engine::Engine;
 use crate::monitor::devices::{self, DeviceList, Measured};
 use crate::monitor::gpu;
 use crate::{Deploy, ErrorKind};
@@ -67,7 +66,7 @@ impl AssignedDevices {
     }
 }
 
-impl<E: Engine> Containers<E> {
+impl Containers {
     /// The devices that this engine can give to a container.
     fn usable(&self, list: &DeviceList) -> Vec<Measured> {
         let has_hook = matches!(self.kind, EngineKind::Docker(_));

@@ -17,7 +17,7 @@ use crate::containers::Containers;
 use crate::containers::kept_volumes::is_lasting;
 use crate::containers::needs::NeedsBook;
 use crate::disk::tree_size;
-use crate::engine::{Container, Engine};
+use crate::engine::Container;
 use crate::monitor::devices::{self, Measured};
 use crate::{Answer, ErrorKind, State};
 
@@ -30,7 +30,7 @@ pub trait DeviceOps: Send + Sync {
     fn file_bytes(&self, container: ContainerId) -> Answer<'_, Bytes>;
 }
 
-impl<E: Engine> DeviceOps for Containers<E> {
+impl DeviceOps for Containers {
     fn host_devices(&self) -> Answer<'_, HostDevices> {
         Box::pin(within("measure devices", None, QUICK, self.measure_devices()))
     }
@@ -82,7 +82,7 @@ impl Holder {
     }
 }
 
-impl<E: Engine> Containers<E> {
+impl Containers {
     async fn measure_devices(&self) -> Result<HostDevices, ErrorKind> {
         let (present, mut holders) = (self.usable(&devices::latest()), Vec::new());
         if present.is_empty() {

@@ -25,7 +25,7 @@ use super::Containers;
 use super::checkpoint_dir::JSON_MAX;
 use super::kept_volumes::{is_lasting, kept_name};
 use crate::disk::{read_at_most, read_json, write_json, write_json_synced};
-use crate::engine::{Container, Engine};
+use crate::engine::Container;
 use crate::migration::file_sync::SyncRoot;
 use crate::{Deploy, ErrorKind};
 
@@ -101,7 +101,7 @@ pub fn volume_stays(volume: &str) -> Obstacle {
     Obstacle::of_container(object, "run `godwit upgrade` first")
 }
 
-impl<E: Engine> Containers<E> {
+impl Containers {
     fn move_file(&self, container: ContainerId) -> PathBuf {
         self.config.state.join("moves").join(container.to_string())
     }

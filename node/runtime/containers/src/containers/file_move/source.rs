@@ -12,7 +12,7 @@ use godwit_protocol::{ContainerId, Millis};
 use crate::blocking::on_thread;
 use crate::containers::checkpoint_dir::{self, CheckpointInfo};
 use crate::containers::{Containers, millis};
-use crate::engine::{Container, Engine};
+use crate::engine::Container;
 use crate::{ErrorKind, Frozen, State};
 
 /// The longest stop timeout of a container with files, and the time to send what it writes as it stops. Together they stay below the
@@ -24,7 +24,7 @@ fn changed_since_offer(object: &str) -> ErrorKind {
     Obstacle::of_container(format!("{object} since it was offered"), "migrate it again").into()
 }
 
-impl<E: Engine> Containers<E> {
+impl Containers {
     /// Refuses a container or group that runs and was offered as stopped, or the reverse, as after a reboot.
     pub(in crate::containers) fn check_as_offered(&self, container: ContainerId, runs: bool) -> Result<(), ErrorKind> {
         match (self.move_record(container)?.is_some_and(|record| record.is_stopped), runs) {

@@ -14,12 +14,12 @@ use crate::containers::checkpoint_dir::{self, CheckpointInfo, LOG, changes_of};
 use crate::containers::sleep::SleepCheckpoint;
 use crate::containers::{Containers, millis};
 use crate::disk::{sync, write_json_synced};
-use crate::engine::{Container, Engine};
+use crate::engine::Container;
 use crate::logs::transfer;
 use crate::migration::file_sync::{Incoming, apply_at};
 use crate::{ErrorKind, Filled, Resumed, Spec, State};
 
-impl<E: Engine> Containers<E> {
+impl Containers {
     /// Receives the trees until little changes at the source, and keeps them in sync afterwards.
     pub(in crate::containers) async fn receive_trees(
         &self,
@@ -54,13 +54,13 @@ impl<E: Engine> Containers<E> {
             return Err(ErrorKind::Unsupported("this site takes a sleeper's memory from that site only awake".into()));
         }
         let (incoming, file) = (self.incoming().remove(&container), self.move_file(container));
-        let (dir, log) = (dir.to_owned(), found.log.clone());
+        let (dir, log, engine) = (dir.to_owned(), found.log.clone(), self.engine.clone());
         on_thread(move || {
             let (trees, received) = (record.trees(), incoming.as_ref().map_or(0, Incoming::bytes));
             apply_at(incoming, &trees, None, |index| changes_of(&dir, index))?.wait()?;
             record.checkpoint.clone().map_or(Ok(()), |dir| SleepCheckpoint(dir).check_plain())?;
             if deploy.kind == Kind::Stateful {
-                transfer::place(&dir.join(LOG), &log, E::log_line)?;
+                transfer::place(&dir.join(LOG), &log, |logged| engine.log_line(logged))?;
             }
             if !trees.is_empty() {
                 // The engine's and this site's records of the container, without which nobody would find the files.

@@ -8,10 +8,9 @@ use godwit_protocol::container::Kind;
 use super::of_member;
 use super::source::find_shared;
 use crate::containers::Containers;
-use crate::engine::Engine;
 use crate::{ErrorKind, Movability};
 
-impl<E: Engine> Containers<E> {
+impl Containers {
     /// The obstacles, memory and processes of all that would move with a container, and its own inventory.
     pub(in crate::containers) async fn check_with_group(
         &self,

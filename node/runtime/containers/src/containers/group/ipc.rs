@@ -18,7 +18,6 @@ use parking_lot::{Mutex, MutexGuard};
 use super::members::MemberRecord;
 use crate::containers::Containers;
 use crate::disk::{arrival_tmpfs_options, list_dir};
-use crate::engine::Engine;
 use crate::migration::preflight::SHARED_SHM;
 use crate::{Deploy, ErrorKind};
 
@@ -81,7 +80,7 @@ fn size_bytes(users: &Users) -> u64 {
     users.values().filter_map(|user| user.shm_size_bytes).max().unwrap_or(SIZE_BYTES)
 }
 
-impl<E: Engine> Containers<E> {
+impl Containers {
     fn ipc_of(&self, member: &MemberRecord) -> Option<(SharedIpc, Users)> {
         let (name, mut users) = (member.ipc.as_ref()?, self.members_of(&member.group));
         users.retain(|_, other| other.ipc == member.ipc);

@@ -16,7 +16,7 @@ use tokio::sync::{Mutex, MutexGuard};
 
 use crate::containers::Containers;
 use crate::disk::{list_dir, read_json, write_json, write_json_synced};
-use crate::engine::{Container, Engine};
+use crate::engine::Container;
 use crate::traits::ExitOrigin;
 use crate::{Deploy, ErrorKind, State};
 
@@ -41,7 +41,7 @@ pub(super) struct MemberRecord {
     baseline: Option<BaselineChoice>,
 }
 
-impl<E: Engine> Containers<E> {
+impl Containers {
     fn record_file(&self, container: ContainerId) -> PathBuf {
         self.config.state.join(RECORDS).join(container.to_string())
     }

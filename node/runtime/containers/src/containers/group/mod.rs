@@ -21,7 +21,7 @@ use godwit_protocol::ContainerId;
 
 pub(crate) use self::ipc::SharedIpc;
 use super::Containers;
-use crate::engine::{Container, Engine};
+use crate::engine::Container;
 use crate::traits::{GroupStep, MemberPaths};
 use crate::{ErrorKind, Frozen, Spec};
 
@@ -72,7 +72,7 @@ impl Member<'_> {
     }
 }
 
-impl<E: Engine> Containers<E> {
+impl Containers {
     pub(super) async fn perform_for_group(
         &self,
         step: GroupStep,

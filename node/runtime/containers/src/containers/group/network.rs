@@ -9,7 +9,6 @@ use tokio::sync::Mutex;
 use super::all;
 use super::members::MemberRecord;
 use crate::containers::Containers;
-use crate::engine::Engine;
 use crate::engine::runc::network::{plug_with, republish, unplug};
 use crate::network::lan::Occasion;
 use crate::network::shared_namespace::SharedNamespace;
@@ -23,7 +22,7 @@ fn link_id(address: Address) -> ContainerId {
     ContainerId((u128::from(address.0.to_bits()) << 80).to_be_bytes())
 }
 
-impl<E: Engine> Containers<E> {
+impl Containers {
     fn namespace(&self, group: &str, address: Address) -> SharedNamespace {
         SharedNamespace::at(&self.config.run, &format!("{group}-{address}"))
     }

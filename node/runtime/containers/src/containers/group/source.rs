@@ -18,14 +18,13 @@ use crate::containers::recover::NO_STDIO;
 use crate::containers::source::FreezeRecord;
 use crate::containers::spec_dir::{self, Stdio};
 use crate::containers::{Containers, millis};
-use crate::engine::Engine;
 use crate::migration::file_sync::tmpfs;
 use crate::migration::process::Init;
 use crate::migration::{connections, dump, preflight};
 use crate::traits::MemberPaths;
 use crate::{Deploy, ErrorKind, Frozen, NextHop, State};
 
-impl<E: Engine> Containers<E> {
+impl Containers {
     /// The members, those that run first.
     async fn leaving<'a>(&self, paths: &'a [MemberPaths]) -> Result<Vec<Member<'a>>, ErrorKind> {
         let mut members = all(paths.iter().map(|paths| self.member(paths))).await?;
@@ -111,7 +110,7 @@ impl<E: Engine> Containers<E> {
         .await
     }
 
-    async fn begin_freeze<'a>(&'a self, member: &'a Member<'_>) -> Result<Freeze<'a, E>, ErrorKind> {
+    async fn begin_freeze<'a>(&'a self, member: &'a Member<'_>) -> Result<Freeze<'a>, ErrorKind> {
         let (container, deploy, found) = (member.paths.container, &member.spec.deploy, member.found.clone());
         let (terms, mounts) = (self.terms_of(container), self.synced_tmpfs(container, &found).await?);
         if found.state != State::Running {
@@ -160,8 +159,8 @@ impl<E: Engine> Containers<E> {
     async fn ready_to_dump(
         &self,
         members: &[Member<'_>],
-        freezes: &[Freeze<'_, E>],
-    ) -> Result<(impl Send + use<E>, Vec<(Init, Databases)>), ErrorKind> {
+        freezes: &[Freeze<'_>],
+    ) -> Result<(impl Send + use<>, Vec<(Init, Databases)>), ErrorKind> {
         let hooks = all(members.iter().zip(freezes).map(|(member, freeze)| {
             self.before_move(freeze.deploy, freeze.terms.has_gpu_state).map_err(|cause| member.blame(cause))
         }))
@@ -210,7 +209,7 @@ impl<E: Engine> Containers<E> {
     async fn capture_group(
         &self,
         members: &[Member<'_>],
-        freezes: &[Freeze<'_, E>],
+        freezes: &[Freeze<'_>],
         mut jobs: Vec<DumpJob>,
     ) -> Result<Vec<Captured>, ErrorKind> {
         let inits: Vec<_> = jobs.iter().map(|job| job.init).collect();
@@ -248,7 +247,7 @@ impl<E: Engine> Containers<E> {
     async fn dump_group(
         &self,
         members: &[Member<'_>],
-        freezes: &[Freeze<'_, E>],
+        freezes: &[Freeze<'_>],
         jobs: Vec<DumpJob>,
         started: Instant,
     ) -> Result<Vec<Captured>, ErrorKind> {
@@ -283,8 +282,8 @@ impl<E: Engine> Containers<E> {
 }
 
 /// Reads the connections of the members in one network namespace. Each dump comes with the index of its freeze.
-async fn add_connections<E: Engine>(
-    freezes: &[Freeze<'_, E>],
+async fn add_connections(
+    freezes: &[Freeze<'_>],
     mut dumps: Vec<(usize, (Captured, ConnectionSurvey))>,
 ) -> Result<Vec<(usize, Captured)>, ErrorKind> {
     // Any member's reading includes all closed connections, so those with nothing else need no reading of their own.

@@ -16,12 +16,11 @@ use crate::blocking::on_thread;
 use crate::containers::pending_start::PendingStart;
 use crate::containers::target::{KILLED, root_cause};
 use crate::containers::{Containers, spec_dir};
-use crate::engine::Engine;
 use crate::logs::transfer::Replay;
 use crate::traits::MemberPaths;
 use crate::{ErrorKind, Spec, State};
 
-impl<E: Engine> Containers<E> {
+impl Containers {
     pub(super) async fn prepare_group(&self, paths: &[MemberPaths]) -> Result<(), ErrorKind> {
         let specs = paths.iter().map(|one| Spec::read(&one.dir, one.container)).collect::<Result<Vec<_>, _>>()?;
         if let Some(first) = specs.first() {

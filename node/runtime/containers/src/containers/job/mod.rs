@@ -17,7 +17,7 @@ use super::Containers;
 use crate::blocking::on_thread;
 use crate::config::Config;
 use crate::disk::{read_at_most, read_json, write_json, write_json_synced};
-use crate::engine::{Container, Engine};
+use crate::engine::Container;
 use crate::{Deploy, ErrorKind};
 
 /// The log's name in the directory that travels.
@@ -100,7 +100,7 @@ fn write(file: &Path, log: &JobLog) -> Result<(), ErrorKind> {
     write_json_synced(file, log)
 }
 
-impl<E: Engine> Containers<E> {
+impl Containers {
     /// Has the engine start a container, and logs that as a run if it is a job.
     pub(super) async fn start_in_engine(&self, container: ContainerId, found: &Container) -> Result<(), ErrorKind> {
         let Some(schedule) = found.spec().ok().and_then(|spec| spec.deploy.options.host.schedule) else {

@@ -24,7 +24,7 @@ use tokio::time::{sleep, timeout};
 
 use super::Containers;
 use crate::blocking::{QUICK, SLOW, within};
-use crate::engine::{Container, Engine};
+use crate::engine::Container;
 use crate::exec::{ExecSession, ExecSpec, head_of};
 use crate::network::BRIDGE;
 use crate::{Answer, ErrorKind, LogStream, Logs, State};
@@ -57,7 +57,7 @@ pub fn lifecycle_of(options: &RunOptions) -> Result<Option<ContainerLifecycle>, 
     read.transpose().map_err(|why| godwit_kube::Error::Refused(why).into())
 }
 
-impl<E: Engine> PodOps for Containers<E> {
+impl PodOps for Containers {
     fn start_in_turn(&self, container: ContainerId, seen: PodRun) -> Answer<'_, ()> {
         let start = async move {
             let found = self.expect(container).await?;
@@ -91,7 +91,7 @@ impl<E: Engine> PodOps for Containers<E> {
     }
 }
 
-impl<E: Engine> Containers<E> {
+impl Containers {
     pub(super) const fn pod_runs(&self) -> PodRuns<'_> {
         PodRuns(&self.config)
     }

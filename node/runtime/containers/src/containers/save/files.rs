@@ -12,7 +12,7 @@ use super::SaveJob;
 use crate::ErrorKind;
 use crate::blocking::on_thread;
 use crate::containers::Containers;
-use crate::engine::{Container, Engine};
+use crate::engine::Container;
 use crate::migration::file_sync::SyncRoot;
 use crate::migration::saved::SaverState;
 
@@ -26,7 +26,7 @@ fn digest(roots: impl IntoIterator<Item = Hash>) -> Hash {
     Hash::of(&Vec::from_iter(roots.into_iter().flat_map(|root| root.0)))
 }
 
-impl<E: Engine> SaveJob<E> {
+impl SaveJob {
     /// The digest of all members' trees, as of their last round.
     pub(super) fn digest_of_files(&self, saver: &SaverState) -> Hash {
         let trees = self.members.iter().zip(&saver.members).flat_map(|(one, sent)| lasting(&one.found, &sent.trees));
@@ -34,7 +34,7 @@ impl<E: Engine> SaveJob<E> {
     }
 }
 
-impl<E: Engine> Containers<E> {
+impl Containers {
     pub(in crate::containers) async fn compare_files(
         &self,
         members: Vec<ContainerId>,

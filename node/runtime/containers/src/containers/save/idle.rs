@@ -17,7 +17,6 @@ use godwit_pack::write_directory;
 use super::{CheckedMember, SaveJob, add_root};
 use crate::ErrorKind;
 use crate::containers::checkpoint_dir::{self, IMAGES};
-use crate::engine::Engine;
 use crate::exec::SessionWatch;
 use crate::migration::preflight::has_sysv_objects;
 use crate::migration::saved::{LastDump, Saved, SaverState};
@@ -42,7 +41,7 @@ pub(super) fn watch(
     Some(LastDump { since: SleepStart::now(), at: Instant::now(), processes, sessions, children: Vec::new() })
 }
 
-impl<E: Engine> SaveJob<E> {
+impl SaveJob {
     /// A checkpoint of this instant with the last dump; none if the container has changed since.
     pub(super) fn repeat_if_idle(&self, saver: &mut SaverState, last: &LastDump) -> Result<Option<Saved>, ErrorKind> {
         let (taken, running) = (now(), self.running());

@@ -19,7 +19,6 @@ use crate::containers::needs::NeedsBook;
 use crate::containers::source::FreezeRecord;
 use crate::containers::target::KILLED;
 use crate::disk::{free_bytes, sync};
-use crate::engine::Engine;
 use crate::migration::dump;
 use crate::migration::slept::SleepStart;
 use crate::monitor::platform::own_terms;
@@ -33,7 +32,7 @@ const SPARE: u64 = 256 << 20;
 /// The interval at which the engine is asked whether it has noticed an exit.
 const POLL: Duration = Duration::from_millis(10);
 
-impl<E: Engine> Containers<E> {
+impl Containers {
     pub(super) async fn fall_asleep(
         &self,
         members: Vec<ContainerId>,

@@ -26,7 +26,6 @@ pub use self::book::{Sleep, Sleepers};
 pub(super) use self::checkpoint::SleepCheckpoint;
 use super::Containers;
 use crate::blocking::{QUICK, TRANSFER, within};
-use crate::engine::Engine;
 use crate::{Answer, ErrorKind, State};
 
 /// The sleepers that a starting site takes over side by side. It waits for the engine to cancel the start of each ready one.
@@ -63,7 +62,7 @@ pub trait SleepOps: Send + Sync {
     fn waiting_clients(&self, container: ContainerId) -> Answer<'_, Vec<SocketAddr>>;
 }
 
-impl<E: Engine> SleepOps for Containers<E> {
+impl SleepOps for Containers {
     fn sleep(&self, members: Vec<ContainerId>, platform: Platform, ends_at_boot: bool) -> Answer<'_, ()> {
         let leader = members.first().copied();
         Box::pin(within("checkpoint", leader, TRANSFER, self.fall_asleep(members, platform, ends_at_boot)))
@@ -108,7 +107,7 @@ impl<E: Engine> SleepOps for Containers<E> {
     }
 }
 
-impl<E: Engine> Containers<E> {
+impl Containers {
     /// Takes over the sleepers. A site also continues with each where its previous process has ended.
     pub(crate) async fn with_sleepers(self, sleepers: &Sleepers) -> Self {
         let this = Self { sleepers: sleepers.clone(), ..self };

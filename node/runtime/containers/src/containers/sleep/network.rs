@@ -8,7 +8,6 @@ use godwit_protocol::{Address, ContainerId};
 
 use super::book::Sleep;
 use crate::containers::Containers;
-use crate::engine::Engine;
 use crate::network::lan::Occasion;
 use crate::network::publish::{publish_at, unpublish};
 use crate::network::reservation::PortReservation;
@@ -25,7 +24,7 @@ fn addresses(sleep: &Sleep) -> BTreeSet<Address> {
     sleep.members.iter().map(|member| member.address).collect()
 }
 
-impl<E: Engine> Containers<E> {
+impl Containers {
     /// Holds the members' packets while they sleep, and delivers them otherwise.
     pub(super) async fn route_members(&self, sleep: &Sleep) -> Result<(), ErrorKind> {
         for address in addresses(sleep) {

@@ -18,10 +18,9 @@ use crate::containers::frozen_flag::named_in;
 use crate::containers::group::all;
 use crate::containers::needs::NeedsBook;
 use crate::containers::pending_start::PendingStart;
-use crate::engine::Engine;
 use crate::{ErrorKind, State};
 
-impl<E: Engine> Containers<E> {
+impl Containers {
     /// The starts of a sleeper's running members, if all of them still wait for their checkpoints.
     pub(super) fn ready_starts(&self, sleep: &Sleep) -> Option<Vec<Arc<PendingStart>>> {
         let waiting = |member| self.pending_starts.get(member).filter(|start| start.restore.is_ready());

@@ -20,7 +20,6 @@ use crate::containers::checkpoint_dir::{self, IMAGES};
 use crate::containers::group::all;
 use crate::containers::images::lacking_room;
 use crate::containers::pending_start::PendingStart;
-use crate::engine::Engine;
 use crate::migration::restore::Completion;
 use crate::migration::saved::PageServer;
 use crate::migration::slept::await_due_timers;
@@ -77,7 +76,7 @@ impl From<ErrorKind> for Failure {
     }
 }
 
-impl<E: Engine> Containers<E> {
+impl Containers {
     pub(super) async fn wake_group(&self, container: ContainerId, platform: Platform) -> Result<(), ErrorKind> {
         let mut attempt = 1;
         while let Some(sleep) = self.sleepers.of(&container) {

@@ -29,7 +29,7 @@ use super::volume_dirs::VolumeDirs;
 use super::{Containers, config_files};
 use crate::blocking::{QUICK, TRANSFER, on_thread, within};
 use crate::disk::{read_json, sync, write_json_synced};
-use crate::engine::{Container, Engine};
+use crate::engine::Container;
 use crate::logs::link_log;
 use crate::tree_move::{copy, delete_tree, rename_synced};
 use crate::{Answer, ErrorKind, Spec, State};
@@ -70,7 +70,7 @@ pub trait UpdateOps {
     fn name_image(&self, image: ImageId, name: String) -> Answer<'_, ()>;
 }
 
-impl<E: Engine> UpdateOps for Containers<E> {
+impl UpdateOps for Containers {
     fn update_step(&self, container: ContainerId, step: UpdateStep) -> Answer<'_, ()> {
         Box::pin(within("update", Some(container), TRANSFER, self.take_step(container, step)))
     }
@@ -93,7 +93,7 @@ impl<E: Engine> UpdateOps for Containers<E> {
     }
 }
 
-impl<E: Engine> Containers<E> {
+impl Containers {
     pub(super) fn update_journal(&self, container: ContainerId) -> UpdateJournal {
         UpdateJournal::of(&self.config.state, container)
     }

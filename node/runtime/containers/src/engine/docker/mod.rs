@@ -44,6 +44,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Instant;
 
+use async_trait::async_trait;
 use bollard::query_parameters::{StartContainerOptions, StopContainerOptionsBuilder};
 use bollard::{API_DEFAULT_VERSION, Docker};
 pub use composed::{ComposedContainer, ComposedMount, ComposedProject, NamedVolume, has_mesh_id};
@@ -157,6 +158,7 @@ impl DockerRuntime {
     }
 }
 
+#[async_trait]
 impl Engine for DockerRuntime {
     async fn ids(&self, only: Option<ContainerId>) -> Result<Vec<(ContainerId, String)>, ErrorKind> {
         self.list(only, false).await
@@ -345,7 +347,7 @@ impl Engine for DockerRuntime {
         Output::streams(output, &found.log).map_err(ErrorKind::io("read", &found.log))
     }
 
-    fn log_line(logged: &Logged) -> Vec<u8> {
+    fn log_line(&self, logged: &Logged) -> Vec<u8> {
         logged.by_docker()
     }
 
@@ -373,7 +375,7 @@ impl Engine for DockerRuntime {
         wait::records(&found.id)
     }
 
-    fn drain(pipes: &[File], log: &Path) -> io::Result<()> {
+    fn drain(&self, pipes: &[File], log: &Path) -> io::Result<()> {
         flush::docker(pipes, log, scaled(flush::STANDING))
     }
 

@@ -33,6 +33,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use async_trait::async_trait;
 use containerd::Containerd;
 use futures::stream::BoxStream;
 use godwit_kube::Cluster;
@@ -93,40 +94,102 @@ pub(crate) fn clear_mounts(run: &Path) {
     memory_volumes::remove_all_but(run, &[].into());
 }
 
-/// Forwards these methods to the store.
-macro_rules! as_in_store {
-    ($($name:ident($($argument:ident: $kind:ty),*) -> $answer:ty;)*) => {$(
-        async fn $name(&self, $($argument: $kind),*) -> Result<$answer, ErrorKind> {
-            Engine::$name(&self.store, $($argument),*).await
-        }
-    )*};
-}
-
+#[async_trait]
 impl Engine for Kubernetes {
-    as_in_store! {
-        ids(only: Option<ContainerId>) -> Vec<(ContainerId, String)>;
-        stop(found: &Container) -> ();
-        pause(id: &str, stands: bool) -> ();
-        clear(found: &Container) -> ();
-        image_named(reference: &str) -> Option<ImageId>;
-        pull_anonymously(reference: &str) -> ImageId;
-        is_public(reference: &str, image: ImageId) -> bool;
-        has_image(image: ImageId) -> bool;
-        image_size(image: ImageId) -> u64;
-        image_disk_size(image: ImageId) -> u64;
-        remove_image(image: ImageId, name: Option<String>) -> ();
-        images() -> Vec<Layered>;
-        named_images() -> Vec<NamedImage>;
-        save_image(image: ImageId, dir: PathBuf) -> ();
-        load_image(image: ImageId, dir: PathBuf) -> ();
-        tag_image(image: ImageId, name: String) -> ();
-        add_image(archive: PathBuf, name: Option<String>) -> (ImageId, Vec<String>);
-        can_enter() -> ();
-        connect(found: &Container, holder: u32) -> ();
-        settle(id: &str) -> ();
-        logs(found: &Container, logs: Logs) -> BoxStream<'static, Result<LogLine, ErrorKind>>;
-        usage() -> Vec<UsageCounters>;
-        memory_of(id: &str) -> Bytes;
+    async fn ids(&self, only: Option<ContainerId>) -> Result<Vec<(ContainerId, String)>, ErrorKind> {
+        self.store.ids(only).await
+    }
+
+    async fn stop(&self, found: &Container) -> Result<(), ErrorKind> {
+        self.store.stop(found).await
+    }
+
+    async fn pause(&self, id: &str, stands: bool) -> Result<(), ErrorKind> {
+        self.store.pause(id, stands).await
+    }
+
+    async fn clear(&self, found: &Container) -> Result<(), ErrorKind> {
+        self.store.clear(found).await
+    }
+
+    async fn image_named(&self, reference: &str) -> Result<Option<ImageId>, ErrorKind> {
+        self.store.image_named(reference).await
+    }
+
+    async fn pull_anonymously(&self, reference: &str) -> Result<ImageId, ErrorKind> {
+        self.store.pull_anonymously(reference).await
+    }
+
+    async fn is_public(&self, reference: &str, image: ImageId) -> Result<bool, ErrorKind> {
+        self.store.is_public(reference, image).await
+    }
+
+    async fn has_image(&self, image: ImageId) -> Result<bool, ErrorKind> {
+        self.store.has_image(image).await
+    }
+
+    async fn image_size(&self, image: ImageId) -> Result<u64, ErrorKind> {
+        self.store.image_size(image).await
+    }
+
+    async fn image_disk_size(&self, image: ImageId) -> Result<u64, ErrorKind> {
+        self.store.image_disk_size(image).await
+    }
+
+    async fn remove_image(&self, image: ImageId, name: Option<String>) -> Result<(), ErrorKind> {
+        self.store.remove_image(image, name).await
+    }
+
+    async fn images(&self) -> Result<Vec<Layered>, ErrorKind> {
+        self.store.images().await
+    }
+
+    async fn named_images(&self) -> Result<Vec<NamedImage>, ErrorKind> {
+        self.store.named_images().await
+    }
+
+    async fn save_image(&self, image: ImageId, dir: PathBuf) -> Result<(), ErrorKind> {
+        self.store.save_image(image, dir).await
+    }
+
+    async fn load_image(&self, image: ImageId, dir: PathBuf) -> Result<(), ErrorKind> {
+        self.store.load_image(image, dir).await
+    }
+
+    async fn tag_image(&self, image: ImageId, name: String) -> Result<(), ErrorKind> {
+        self.store.tag_image(image, name).await
+    }
+
+    async fn add_image(&self, archive: PathBuf, name: Option<String>) -> Result<(ImageId, Vec<String>), ErrorKind> {
+        self.store.add_image(archive, name).await
+    }
+
+    async fn can_enter(&self) -> Result<(), ErrorKind> {
+        self.store.can_enter().await
+    }
+
+    async fn connect(&self, found: &Container, holder: u32) -> Result<(), ErrorKind> {
+        self.store.connect(found, holder).await
+    }
+
+    async fn settle(&self, id: &str) -> Result<(), ErrorKind> {
+        self.store.settle(id).await
+    }
+
+    async fn logs(
+        &self,
+        found: &Container,
+        logs: Logs,
+    ) -> Result<BoxStream<'static, Result<LogLine, ErrorKind>>, ErrorKind> {
+        self.store.logs(found, logs).await
+    }
+
+    async fn usage(&self) -> Result<Vec<UsageCounters>, ErrorKind> {
+        self.store.usage().await
+    }
+
+    async fn memory_of(&self, id: &str) -> Result<Bytes, ErrorKind> {
+        self.store.memory_of(id).await
     }
 
     async fn inspect(&self, id: &str) -> Result<Container, ErrorKind> {
@@ -264,7 +327,7 @@ impl Engine for Kubernetes {
         Some(self.store.log_stream(found, logs, true))
     }
 
-    fn drain(pipes: &[File], log: &Path) -> io::Result<()> {
-        Runc::drain(pipes, log)
+    fn drain(&self, pipes: &[File], log: &Path) -> io::Result<()> {
+        self.store.drain(pipes, log)
     }
 }

@@ -36,6 +36,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
+use async_trait::async_trait;
 use bundle::Bundle;
 pub(crate) use bundle::user as resolve_user;
 use conmon::Conmon;
@@ -244,6 +245,7 @@ impl Runc {
     }
 }
 
+#[async_trait]
 impl Engine for Runc {
     async fn ids(&self, only: Option<ContainerId>) -> Result<Vec<(ContainerId, String)>, ErrorKind> {
         let found = match only {
@@ -490,7 +492,7 @@ impl Engine for Runc {
         Ok(self.name_of(&found.id))
     }
 
-    fn drain(pipes: &[File], log: &Path) -> io::Result<()> {
+    fn drain(&self, pipes: &[File], log: &Path) -> io::Result<()> {
         flush::conmon(pipes, log, scaled(flush::STANDING))
     }
 
