@@ -17,8 +17,6 @@ pub const MAX_RECORDS: usize = 4096;
 /// The encoded size that a proposer does not exceed.
 pub const MAX_BLOCK: usize = 4 * 1024 * 1024;
 
-pub use crate::compat::block::*;
-
 /// A block's header, whose hash is the value that consensus decides on. A certificate covers only height, round and
 /// this hash, so the header commits to everything else.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

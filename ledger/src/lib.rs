@@ -43,10 +43,7 @@ pub mod sync;
 pub mod wal;
 
 mod apply;
-mod compat;
 /// A mesh for tests, this crate's and others': names say what there is.
 #[cfg(any(test, feature = "harness"))]
 #[allow(clippy::new_without_default)]
 pub mod testing;
-
-pub use compat::root::*;

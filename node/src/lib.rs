@@ -1,4 +1,4 @@
-//! The part of a site that performs IO: the daemon, the container runtime, storage, the API and the command line.
+//! The command line of a site, which also starts its daemon.
 //!
 //! This program finds the API of this machine's site in its settings, and lists the mesh's sites:
 //!
@@ -18,27 +18,24 @@
 //! }
 //! ```
 //!
-//! This crate has the command line. Its other modules re-export, name by name, the stable part of the crates below `node/`.
-//!
-//! Invariant: the CLI reaches a site only through [`api`].
+//! Invariant: the CLI reaches a site only through its API.
 
-pub mod api;
-pub mod chunks;
 pub mod cli;
-pub mod clock;
-pub mod config;
-pub mod daemon;
-pub mod error;
-pub mod monitor;
-pub mod options;
-pub mod runtime;
-pub mod storage;
-
-mod compat;
 #[cfg(test)]
 mod reference;
 
-pub use compat::root::*;
+/// The site's HTTP API.
+pub mod api {
+    /// The JSON bodies of its responses.
+    pub mod view {
+        pub use godwit_api::view::SiteView;
+    }
+}
+
+/// The site's settings.
+pub mod config {
+    pub use godwit_config::Config;
+}
 
 #[cfg(not(debug_assertions))]
 const _: () = assert!(godwit_protocol::IS_SOUND, "a site must not be built with the simulator's features");

@@ -60,10 +60,6 @@ pub mod policy;
 pub mod site;
 pub mod sleep;
 
-mod compat;
-
-pub use compat::root::*;
-
 pub use codec::{Malformed, decode, encode};
 pub use event::Event;
 pub use id::{

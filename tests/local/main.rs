@@ -24,7 +24,6 @@ mod progress;
 mod reads;
 mod rebuild;
 mod renewals;
-mod requests;
 mod routers;
 mod seats;
 mod settings;

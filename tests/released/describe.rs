@@ -6,13 +6,12 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::Result;
-use godwit::chunks::wire::{Answer, Place, Refused};
-use godwit::options;
+use godwit_chunks::wire::{Answer, ChunkIndex, Refused};
 use godwit_ledger::block::{Committed, Height, precommit_bytes, validators_hash};
 use godwit_ledger::frames::Framing;
 use godwit_ledger::genesis::Genesis;
 use godwit_ledger::light::excerpt::Excerpt;
-use godwit_ledger::proof::records_root;
+use godwit_ledger::merkle::records_root;
 use godwit_ledger::record::record_id;
 use godwit_ledger::state::State;
 use godwit_ledger::sync::snapshot::chunk_hash;
@@ -20,8 +19,8 @@ use godwit_ledger::testing::{client_key, container, site};
 use godwit_net::metrics::{Channel, Metrics};
 use godwit_net::{Protocol, Refusal};
 use godwit_protocol::attributes::Tag;
+use godwit_protocol::handoff::manifest::Manifest;
 use godwit_protocol::handoff::{early, files};
-use godwit_protocol::manifest::Manifest;
 use godwit_protocol::operator::Home;
 use godwit_protocol::parameters::{DEFINITIONS, Definition};
 use godwit_protocol::policy::{facts, reliable, reservation};
@@ -84,7 +83,7 @@ pub fn derived(sample: &dyn Fn(&str) -> Value) -> Result<BTreeSet<String>> {
     let Committed { block, .. } = from_value(sample("Committed"))?;
     let manifest: Manifest = from_value(sample("Manifest"))?;
     let message = |pointer: &str| sample("state::Auction").pointer(pointer).cloned().unwrap_or_default();
-    let bid: godwit_protocol::bid::Bid = from_value(message("/bids/0/1"))?;
+    let bid: godwit_protocol::record::bid::Bid = from_value(message("/bids/0/1"))?;
     let bids = [1, 2, 3, 4].map(|n| (site(n), bid));
     let tied =
         godwit_protocol::auction::close(&Hash([1; 32]), &OfferId([2; 32]), &from_value(message("/body"))?, &bids);
@@ -99,18 +98,18 @@ pub fn derived(sample: &dyn Fn(&str) -> Value) -> Result<BTreeSet<String>> {
         format!("precommit {}", hex(&precommit_bytes(&MESH, Height(7), 2, Hash([1; 32]), site(0)))),
         format!("snapshot chunk hash {}", chunk_hash(b"abc")),
         format!("manifest root {}", manifest.root()?),
-        format!("manifest chunk size {}", godwit_protocol::manifest::CHUNK),
+        format!("manifest chunk size {}", godwit_protocol::handoff::manifest::CHUNK),
         format!("layer chunk size {}", godwit_layer::CHUNK),
         format!("tied award {}", hex(&godwit_protocol::encode(&tied)?)),
         format!("peer id {}", godwit_net::identity::peer_of(&site(0))?),
         format!("stream frame {}", hex(&stream)),
-        format!("raw blocks {}", hex(&godwit::api::raw::join(&[vec![1], vec![2, 3]]))),
+        format!("raw blocks {}", hex(&godwit_api::raw::join(&[vec![1], vec![2, 3]]))),
     ]);
-    for (name, kind) in [("wal", godwit_ledger::wal::KIND), ("journal", godwit::journal::KIND)] {
+    for (name, kind) in [("wal", godwit_ledger::wal::KIND), ("journal", godwit_config::storage::journal::KIND)] {
         let framing = Framing::new(kind, [7; 16]);
         lines.insert(format!("{name} file {} {}", hex(&framing.header()), hex(&framing.frame(b"abc")?)));
     }
-    let chunk = Answer::Chunk(Place { file: 1, chunk: 2 }, vec![5; 3].into());
+    let chunk = Answer::Chunk(ChunkIndex { file: 1, chunk: 2 }, vec![5; 3].into());
     for answer in [Answer::Refused(Refused::NoSuchChunk), Answer::Manifest(vec![1, 0].into()), chunk] {
         let again = Answer::decode(answer.encode())? == answer;
         lines.insert(format!("pull answer {} decodes {again}", hex(&answer.encode())));
@@ -204,9 +203,9 @@ pub fn rules_4() -> Result<BTreeSet<String>> {
         tag::<seats::Candidacy>("Candidacy"),
         tag::<site::FileBytes>("FileBytes"),
         tag::<site::LinkRate>("LinkRate"),
-        tag::<options::BackupSchedule>("BackupSchedule"),
-        tag::<options::JobSchedule>("JobSchedule"),
-        tag::<options::SleepAfter>("SleepAfter"),
+        tag::<godwit_options::BackupSchedule>("BackupSchedule"),
+        tag::<godwit_options::JobSchedule>("JobSchedule"),
+        tag::<godwit_options::SleepAfter>("SleepAfter"),
     ]);
     let protocols = [Protocol::Clock, Protocol::Twin, Protocol::Volume, Protocol::News, Protocol::Probe];
     lines.extend((8..).zip(protocols).map(|(index, one)| format!("stream {index} {}", one.name(&MESH))));
@@ -228,8 +227,8 @@ pub fn rules_5() -> Result<BTreeSet<String>> {
         tag::<early::ResumedEarly>("ResumedEarly"),
         tag::<returns::WantedBack>("WantedBack"),
         tag::<returns::Returning>("Returning"),
-        tag::<options::RunTimeout>("RunTimeout"),
-        tag::<options::BackupCalendar>("BackupCalendar"),
+        tag::<godwit_options::RunTimeout>("RunTimeout"),
+        tag::<godwit_options::BackupCalendar>("BackupCalendar"),
         tag::<machine::MachineTraits>("MachineTraits"),
         tag::<site::OfferedNeeds>("OfferedNeeds"),
     ]);

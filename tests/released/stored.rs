@@ -4,8 +4,8 @@ use std::fs;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use godwit::journal::Journal;
-use godwit::runtime::Spec;
+use godwit_config::storage::journal::Journal;
+use godwit_containers::Spec;
 use godwit_ledger::block::Height;
 use godwit_ledger::genesis::{Genesis, VersionedGenesis};
 use godwit_ledger::light::excerpt::Excerpt;
@@ -15,7 +15,7 @@ use godwit_ledger::rules::{validate, verify_records};
 use godwit_ledger::state::State;
 use godwit_ledger::store::{Disk, Store};
 use godwit_ledger::wal::Wal;
-use godwit_protocol::handoff::Promise;
+use godwit_protocol::handoff::JournalEntry;
 use godwit_protocol::{Hash, RecordId, decode, encode};
 use godwit_tests::artifacts;
 use serde_json::{Value, from_value, json};
@@ -34,7 +34,7 @@ for_each_release! {
 }
 
 fn genesis(release: Release) -> Result<Genesis> {
-    Ok(godwit::genesis::read(&release.path("site/genesis.toml"))?)
+    Ok(godwit_config::storage::genesis::load(&release.path("site/genesis.toml"))?.body)
 }
 
 /// The hash of the block that recovers a lost quorum, if the release's ledger has such a block.
@@ -133,11 +133,11 @@ fn a_ledger_that_began_with_a_fetched_snapshot_opens_and_serves_it(release: Rele
 fn the_write_ahead_log_and_the_journal_are_read_whole(release: Release) -> Result<()> {
     let (site, released) = (release.copy("site")?, release.json("site.json")?);
     let data = site.path().join("data");
-    let (_, state) = Disk::open(&data.join(godwit::run::LEDGER), &genesis(release)?)?;
-    let log = Wal::open(&data.join(godwit::run::WAL), |entry| is_over(entry, state.height()))?;
+    let (_, state) = Disk::open(&data.join(godwit_config::storage::layout::LEDGER), &genesis(release)?)?;
+    let log = Wal::open(&data.join(godwit_config::storage::layout::WAL), |entry| is_over(entry, state.height()))?;
     ensure!(log.torn == 0 && released["wal_entries"] == log.entries.len(), "{log:?}");
-    Replica::new(Config::new(godwit::key::read(&site.path().join("site.key"))?), state, &log.entries)?;
-    let (_, entries) = Journal::<Promise>::open(data.join("journal"))?;
+    Replica::new(Config::new(godwit_config::storage::key::read(&site.path().join("site.key"))?), state, &log.entries)?;
+    let (_, entries) = Journal::<JournalEntry>::open(data.join("journal"))?;
     ensure_same("journal", &released["journal"], &json!(entries))
 }
 
@@ -174,10 +174,10 @@ fn a_specification_a_json_genesis_and_a_rebuild_marker_are_read(release: Release
     let again = Spec::from_json(&spec)?.to_json()?;
     ensure!(again == spec, "spec.json is written as {again}");
     ensure!(
-        godwit::genesis::read(&release.path("files/genesis.json"))?.mesh() == genesis(release)?.mesh(),
+        godwit_config::storage::genesis::load(&release.path("files/genesis.json"))?.mesh() == genesis(release)?.mesh(),
         "another mesh"
     );
-    let forgot = godwit::rebuild::forgot(&release.path("files"))?.context("the marker is not found")?;
+    let forgot = godwit_config::storage::rebuild::forgot(&release.path("files"))?.context("the marker is not found")?;
     ensure!(forgot.0.to_string() == release.text("files/forgot")?.trim(), "the marker reads as {forgot}");
     Ok(())
 }

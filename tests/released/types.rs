@@ -1,15 +1,17 @@
 //! The public types that have golden samples, by the names in `golden.jsonl`.
 
 use anyhow::{Result, bail};
-use godwit::{api, chunks, options, runtime};
-use godwit_ledger::{attested, block, bundle, genesis, pending, record, replica, state, store};
-use godwit_protocol::handoff::{early, files};
+use godwit_ledger::light::{bundle, certified_record};
+use godwit_ledger::{block, genesis, pending, record, replica, state, store};
+use godwit_protocol::handoff::{direct, early, files, manifest, yield_};
 use godwit_protocol::policy::{deadline, facts, reliable, reservation, track_record};
-use godwit_protocol::record::{amendment, client, quorum_recovery, register, revision, trust, user};
+use godwit_protocol::record::{
+    abort, amendment, bid, client, membership, offer, quorum_recovery, register, revision, trust, user,
+};
 use godwit_protocol::{
-    Event, Message, abort, actor, application, availability, bid, capacity, cluster, constraints, container, device,
-    fleet, group, handoff, hosting, lan, machine, manifest, membership, neighbourhood, offer, operator, parameters,
-    profile, protection, report, returns, seats, site, sleep, vehicle, version, vote, word, yield_,
+    Event, Message, actor, application, availability, capacity, cluster, constraints, container, device, fleet, group,
+    handoff, hosting, lan, machine, neighbourhood, operator, parameters, profile, protection, report, returns, seats,
+    site, sleep, vehicle, version, vote,
 };
 
 use crate::sample::Sample;
@@ -30,16 +32,16 @@ pub fn check(sample: &Sample) -> Result<()> {
         "Mode" => sample.binary::<container::Mode>(),
         "Role" => sample.binary::<membership::Role>(),
         "Change" => sample.binary::<membership::Change>(),
-        "Why" => sample.binary::<offer::Why>(),
+        "Why" => sample.binary::<offer::OfferReason>(),
         "Reason" => sample.binary::<bid::Reason>(),
         "Message" => sample.binary::<Message>(),
         "Event" => sample.binary::<Event>(),
-        "Word" => sample.binary::<word::Word>(),
-        "Promise" => sample.binary::<handoff::Promise>(),
+        "Word" => sample.binary::<direct::DirectMessage>(),
+        "Promise" => sample.binary::<handoff::JournalEntry>(),
         "Manifest" => sample.binary::<manifest::Manifest>(),
         "Genesis" => sample.binary::<genesis::Genesis>(),
         "Committed" => sample.binary::<block::Committed>(),
-        "Attested" => sample.binary::<attested::Attested>(),
+        "Attested" => sample.binary::<certified_record::CertifiedRecord>(),
         "Bundle" => sample.binary::<bundle::Bundle>(),
         "LedgerMessage" => sample.binary::<replica::LedgerMessage>(),
         "store::Place" => sample.binary::<store::Place>(),
@@ -49,15 +51,15 @@ pub fn check(sample: &Sample) -> Result<()> {
         "state::Container" => sample.binary::<state::Container>(),
         "state::Auction" => sample.binary::<state::Auction>(),
         "report::Answer" => sample.binary::<godwit_net::report::Answer>(),
-        "chunks::Request" => sample.binary::<chunks::wire::Request>(),
-        "chunks::Refused" => sample.binary::<chunks::wire::Refused>(),
-        "oci::Said" => sample.json::<godwit_oci::link::Said>(),
-        "oci::Order" => sample.json::<godwit_oci::link::Order>(),
-        "engine::Container" => sample.json::<runtime::engine::Container>(),
-        "runtime::Frozen" => sample.json::<runtime::Frozen>(),
-        "depart::Init" => sample.json::<runtime::depart::Init>(),
-        "api::Fault" => sample.json::<api::Fault>(),
-        "Spec" => sample.json::<runtime::Spec>(),
+        "chunks::Request" => sample.binary::<godwit_chunks::wire::Request>(),
+        "chunks::Refused" => sample.binary::<godwit_chunks::wire::Refused>(),
+        "oci::Said" => sample.json::<godwit_oci::link::RuntimeStatus>(),
+        "oci::Order" => sample.json::<godwit_oci::link::SiteCommand>(),
+        "engine::Container" => sample.json::<godwit_containers::engine::Container>(),
+        "runtime::Frozen" => sample.json::<godwit_containers::Frozen>(),
+        "depart::Init" => sample.json::<godwit_containers::migration::process::Init>(),
+        "api::Fault" => sample.json::<godwit_api::ApiProblem>(),
+        "Spec" => sample.json::<godwit_containers::Spec>(),
         // Since bf16ee0.
         "Signed<MeshProposal>" => sample.signed::<amendment::MeshProposal>(),
         "Signed<Mandate>" => sample.signed::<operator::Mandate>(),
@@ -122,7 +124,7 @@ pub fn check(sample: &Sample) -> Result<()> {
         "oci::MemberStart" => sample.json::<godwit_oci::member::MemberStart>(),
         "oci::Remount" => sample.json::<godwit_oci::remount::Remount>(),
         "oci::PreparedTmpfs" => sample.json::<godwit_oci::synced::PreparedTmpfs>(),
-        "RunOptions" => sample.json::<options::RunOptions>(),
+        "RunOptions" => sample.json::<godwit_options::RunOptions>(),
         // Since 5fa9fb9b.
         "Signed<Consent>" => sample.signed::<quorum_recovery::Consent>(),
         "Signed<Tip>" => sample.signed::<quorum_recovery::Tip>(),
@@ -148,9 +150,9 @@ pub fn check(sample: &Sample) -> Result<()> {
         "Candidacy" => sample.binary::<seats::Candidacy>(),
         "FileBytes" => sample.binary::<site::FileBytes>(),
         "LinkRate" => sample.binary::<site::LinkRate>(),
-        "BackupSchedule" => sample.binary::<options::BackupSchedule>(),
-        "JobSchedule" => sample.binary::<options::JobSchedule>(),
-        "SleepAfter" => sample.binary::<options::SleepAfter>(),
+        "BackupSchedule" => sample.binary::<godwit_options::BackupSchedule>(),
+        "JobSchedule" => sample.binary::<godwit_options::JobSchedule>(),
+        "SleepAfter" => sample.binary::<godwit_options::SleepAfter>(),
         "join::Token" => sample.binary::<godwit_access::join::Token>(),
         "StoppedContainers" => sample.binary::<godwit_access::message::StoppedContainers>(),
         "MeshTime" => sample.binary::<godwit_access::message::MeshTime>(),
@@ -166,8 +168,8 @@ pub fn check(sample: &Sample) -> Result<()> {
         "ResumedEarly" => sample.binary::<early::ResumedEarly>(),
         "WantedBack" => sample.binary::<returns::WantedBack>(),
         "Returning" => sample.binary::<returns::Returning>(),
-        "RunTimeout" => sample.binary::<options::RunTimeout>(),
-        "BackupCalendar" => sample.binary::<options::BackupCalendar>(),
+        "RunTimeout" => sample.binary::<godwit_options::RunTimeout>(),
+        "BackupCalendar" => sample.binary::<godwit_options::BackupCalendar>(),
         "MachineTraits" => sample.binary::<machine::MachineTraits>(),
         "OfferedNeeds" => sample.binary::<site::OfferedNeeds>(),
         _ => bail!("no check for this type"),

@@ -56,8 +56,6 @@ use godwit_project::client::ApiClient;
 pub use godwit_project::terminal::error::CliError;
 use godwit_project::terminal::output::Out;
 
-pub use crate::compat::cli::*;
-
 /// How long the process waits for its threads after the command returns. A handoff may wait minutes for its peer; it
 /// resumes from the journal at the next start.
 const SHUTDOWN_WAIT: Duration = Duration::from_secs(1);

@@ -535,7 +535,7 @@ async fn a_proof_is_written_by_a_site_and_verified_without_it() {
 
     let bundle = godwit_ledger::light::bundle::Bundle::from_bytes(&std::fs::read(&file).unwrap()).unwrap();
     let genesis = dir.path().join("genesis.toml");
-    godwit_config::storage::genesis::write_new(&genesis, &bundle.genesis).unwrap();
+    godwit_config::storage::genesis::create(&genesis, &bundle.genesis.clone().into()).unwrap();
     for trust in [format!("--mesh {}", bundle.genesis.mesh()), format!("--genesis {}", genesis.display())] {
         let verify = format!("godwit verify {} {trust}", file.display());
         run(parse(verify.trim()).unwrap()).await.unwrap();

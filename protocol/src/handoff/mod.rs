@@ -53,8 +53,6 @@ use yield_::Yield;
 pub use source::Source;
 pub use target::Target;
 
-pub use crate::compat::handoff::*;
-
 /// A site's commitment in a handoff. It is journaled and synced before the site acts on it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]

@@ -103,8 +103,6 @@ use crate::units::{Address, Bytes, Epoch, MilliCpu, Millis, Time};
 use crate::vehicle::{Attachment, Fix};
 use crate::version::Announcement;
 
-pub use crate::compat::site::*;
-
 /// The state machine of one site.
 #[derive(Clone, Debug)]
 pub struct Site {

@@ -4,9 +4,9 @@ use std::collections::VecDeque;
 use std::path::Path;
 use std::sync::LazyLock;
 
-use godwit::chunks::wire::{Answer, ChunkIndex, Refused, Request};
-use godwit::chunks::{Part, PartKey};
-use godwit::storage::genesis as file;
+use godwit_chunks::wire::{Answer, ChunkIndex, Refused, Request};
+use godwit_chunks::{Part, PartKey};
+use godwit_config::storage::genesis as file;
 use godwit_layer::{Form, Limits, Moment, Scanner, changes};
 use godwit_ledger::block::{Block, Height};
 use godwit_ledger::frames::Framing;
@@ -450,7 +450,7 @@ pub fn layers() -> Vec<Vec<u8>> {
 
 pub fn geneses() -> Vec<Vec<u8>> {
     let json = serde_json::to_vec(MESH.genesis()).expect("a genesis has a form in JSON");
-    vec![file::to_toml(MESH.genesis()).into_bytes(), json]
+    vec![file::to_text(&MESH.genesis().clone().into()).into_bytes(), json]
 }
 
 pub fn requests() -> Vec<Vec<u8>> {
@@ -465,6 +465,6 @@ pub fn requests() -> Vec<Vec<u8>> {
         deploy.into(),
         serde_json::to_vec(&membership.proposal).expect("JSON"),
         serde_json::to_vec(&membership).expect("JSON"),
-        godwit::api::raw::join(&blocks()),
+        godwit_api::raw::join(&blocks()),
     ]
 }

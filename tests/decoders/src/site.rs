@@ -3,11 +3,10 @@
 use std::fs;
 use std::path::Path;
 
-use godwit::api;
-use godwit::api::view::Deploy;
-use godwit::chunks::wire::{Answer, Request};
-use godwit::runtime::Spec;
-use godwit::storage::genesis as file;
+use godwit_api::view::Deploy;
+use godwit_chunks::wire::{Answer, Request};
+use godwit_config::storage::genesis as file;
+use godwit_containers::Spec;
 use godwit_layer::{Form, Limits, Receiver};
 use godwit_ledger::state::State;
 use godwit_protocol::capacity::Capacity;
@@ -107,19 +106,19 @@ fn lay(bytes: &[u8]) -> bool {
 /// A genesis file.
 pub fn genesis(bytes: &[u8]) -> bool {
     let Ok(text) = std::str::from_utf8(bytes) else { return false };
-    let Ok(genesis) = file::parse(text) else { return false };
+    let Ok(genesis) = file::from_text(text) else { return false };
     if genesis.check().is_err() {
         return false;
     }
-    let again = file::parse(&file::to_toml(&genesis)).expect("what was written is read");
+    let again = file::from_text(&file::to_text(&genesis)).expect("what was written is read");
     assert_eq!(again.mesh(), genesis.mesh(), "one mesh, whatever file founds it");
-    let _ = State::genesis(&genesis);
+    let _ = State::founded(&genesis);
     true
 }
 
 /// The body of a request, or of an answer with blocks.
 pub fn request(bytes: &[u8]) -> bool {
-    let blocks = api::raw::split(bytes).inspect(|blocks| assert_eq!(api::raw::join(blocks), bytes));
+    let blocks = godwit_api::raw::split(bytes).inspect(|blocks| assert_eq!(godwit_api::raw::join(blocks), bytes));
     let deploy = serde_json::from_slice::<Deploy>(bytes);
     let spec = std::str::from_utf8(bytes).ok().and_then(|json| Spec::from_json(json).ok());
     let membership = serde_json::from_slice::<Membership>(bytes);

@@ -5,7 +5,6 @@ use godwit_protocol::{ContainerId, SiteId};
 
 pub use super::revision::RevisionDraft;
 use super::view::Deploy;
-pub use crate::compat::requests::{ApplicationRequest, RevisionRequest};
 
 /// A backup that a site has received and checked.
 #[derive(Debug)]

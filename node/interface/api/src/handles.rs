@@ -1,7 +1,7 @@
 //! The typed handles through which routes reach the site, one for each feature.
 //!
 //! A method begins its work at once, in the name of [`Caller::current`] unless it takes a caller, and returns a [`Pending`]
-//! answer. The daemon implements every method. The tests' fake site and the adapter in `compat` implement only some.
+//! answer. The daemon implements every method. The tests' fake site implements only some.
 //!
 //! Invariant: a method that acts on a container builds an [`Operation`], so that its permissions are judged in one place.
 
@@ -48,32 +48,7 @@ pub struct SiteHandle {
     pub notices: broadcast::Sender<Notice>,
 }
 
-/// The handle of a site that knows no stores of backups.
-struct NoBackups;
-
-impl BackupApi for NoBackups {}
-
 impl SiteHandle {
-    /// The handles of a site that implements all of them in one type.
-    pub(crate) fn of<S>(site: S, notices: broadcast::Sender<Notice>) -> Self
-    where
-        S: ReadApi + ContainerApi + VolumeApi + ImageApi + ClientApi + MeshApi + MembershipApi + ServiceApi,
-    {
-        let site = Arc::new(site);
-        Self {
-            reads: site.clone(),
-            containers: site.clone(),
-            volumes: site.clone(),
-            images: site.clone(),
-            backups: Arc::new(NoBackups),
-            clients: site.clone(),
-            mesh: site.clone(),
-            membership: site.clone(),
-            services: site,
-            notices,
-        }
-    }
-
     /// Sends an operation to its target, and waits for the answer.
     pub async fn command<T: DeserializeOwned>(
         &self,
@@ -97,14 +72,14 @@ impl std::fmt::Debug for SiteHandle {
     }
 }
 
-/// Declares traits whose methods answer "unsupported" by default, so that a new method needs no entry in the fake site or in
-/// `compat`. The daemon's implementations deny `clippy::missing_trait_methods`.
+/// Declares traits whose methods answer "unsupported" by default, so that a new method needs no entry in the fake site.
+/// The daemon's implementations deny `clippy::missing_trait_methods`.
 macro_rules! handles {
     ($($(#[$doc:meta])* trait $name:ident {
         $($(#[$method_doc:meta])* fn $method:ident(&self $(, $argument:ident: $kind:ty)*) -> $answer:ty;)*
     })*) => {$(
         $(#[$doc])*
-        pub trait $name: std::any::Any + Send + Sync {$(
+        pub trait $name: Send + Sync + 'static {$(
             $(#[$method_doc])*
             fn $method(&self $(, _: $kind)*) -> $answer {
                 Pending::unsupported(stringify!($method))

@@ -10,7 +10,6 @@
 pub mod application;
 pub mod auth;
 pub mod caller;
-mod compat;
 pub mod dashboard;
 pub mod error;
 pub mod query;

@@ -6,7 +6,6 @@ use axum::body::Body;
 
 use super::caller::Caller;
 use super::error::{ApiProblem, Kind};
-pub use crate::compat::requests::{MembershipRequest, Query, Reader, ServiceRequest, TrustRequest};
 
 /// The reader of an overview.
 #[derive(Clone, Debug)]

@@ -7,7 +7,6 @@ use utoipa::ToSchema;
 use super::error::{ApiProblem, Kind};
 pub use super::handles::SiteHandle;
 use super::view::StepView;
-pub use crate::compat::requests::{ApiRequest, Reply, SiteEnd, channel};
 
 /// The most requests that wait for the daemon's event loop. Further ones fail as unavailable.
 pub const ASKS_MAX: usize = 64;

@@ -58,8 +58,7 @@ pub(crate) use reader::read_whole;
 pub use rounds::{Limits, Rounds, Sample, Verdict};
 pub use tree::{Tree, TreeRound};
 
-#[allow(deprecated)]
-pub use crate::pages::{PAGE, page_size};
+pub use crate::pages::page_size;
 
 /// A method of finding the dirty pages of a process. The variants are in order of preference.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

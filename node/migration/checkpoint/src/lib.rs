@@ -7,7 +7,6 @@
 //!
 //! Invariant: direct kernel calls live in this crate, and each unsafe block says why it is sound.
 
-mod compat;
 pub mod criu;
 pub mod dirty;
 pub mod inventory;

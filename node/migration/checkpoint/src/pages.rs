@@ -63,12 +63,6 @@ pub use state::{Event, Progress};
 pub use store::{MemoryStore, Store};
 pub use takeover::RespawnGuard;
 
-pub use crate::compat::pages::*;
-
-/// The smallest page size, in bytes.
-#[deprecated(note = "kernels have other page sizes too: call `page_size`")]
-pub const PAGE: u64 = 4096;
-
 static ZERO_PAGE: LazyLock<Vec<u8>> = LazyLock::new(|| {
     // SAFETY: `sysconf` takes no pointers and has no preconditions.
     let size = unsafe { libc::sysconf(libc::_SC_PAGESIZE) };

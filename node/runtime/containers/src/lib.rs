@@ -33,7 +33,6 @@
 pub mod admission;
 pub mod api_socket;
 pub mod blocking;
-mod compat;
 pub mod config;
 pub mod containers;
 pub mod copy;

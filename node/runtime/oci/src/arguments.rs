@@ -5,8 +5,6 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, Parser, Subcommand};
 
-pub use crate::compat::arguments::*;
-
 /// A runc command that this runtime may handle itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Call {

@@ -20,8 +20,6 @@ use rustix::fs::{Mode, OFlags, ResolveFlags, openat2};
 
 use crate::masked;
 
-pub use crate::compat::external::*;
-
 /// The maximum number of rounds, 1 ms apart, in which the processes of a cgroup are listed and killed.
 const KILLS: usize = 1000;
 

@@ -34,7 +34,6 @@ pub mod baseline;
 pub mod cli;
 mod clock;
 pub mod cni;
-mod compat;
 mod confinement;
 pub mod devices;
 pub mod external;

@@ -15,8 +15,6 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-pub use crate::compat::link::*;
-
 /// The limit on a message's length in bytes; generous, since a path has at most 4 KiB.
 const LINE_MAX: u64 = 64 * 1024;
 

@@ -5,7 +5,6 @@
 
 mod access;
 mod admission;
-mod compat;
 mod example_file;
 mod keys;
 mod layers;

@@ -7,8 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use ed25519_dalek::SigningKey;
-use godwit::clock::now;
-use godwit::storage::layout::{LEDGER, WAL};
+use godwit_config::storage::layout::{LEDGER, WAL};
 use godwit_ledger::block::{Certificate, Committed, Height, precommit_bytes};
 use godwit_ledger::genesis::VersionedGenesis;
 use godwit_ledger::record::{Record, record_id};
@@ -18,6 +17,7 @@ use godwit_ledger::state::State;
 use godwit_ledger::store::Disk;
 use godwit_ledger::wal::Wal;
 use godwit_net::{Endpoint, MemberInfo, NetConfig};
+use godwit_options::clock::now;
 use godwit_protocol::attributes::Attributes;
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::capacity::{Capacity, Platform, Share};
@@ -66,7 +66,7 @@ pub fn found(node: &Node, settings: &Settings) -> Result<VersionedGenesis> {
     let line = |n| serde_json::to_string(&words::member(id(&key(n)), Role::Member, &format!("site-{n:03}")));
     let others = (0..OTHERS).map(line).collect::<Result<Vec<_>, _>>()?;
     genesis::found_with(std::slice::from_ref(node), &others, &["--network", words::RANGE], settings)?;
-    let genesis = godwit::storage::genesis::load(Path::new(&node.genesis()))?;
+    let genesis = godwit_config::storage::genesis::load(Path::new(&node.genesis()))?;
     let data = founding::data(node)?;
     std::fs::create_dir_all(&data)?;
     Wal::found(&data.join(WAL))?;

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use godwit::storage::layout::{LEDGER, WAL};
+use godwit_config::storage::layout::{LEDGER, WAL};
 use godwit_ledger::audit::Auditor;
 use godwit_ledger::block::Committed;
 use godwit_ledger::store::Disk;

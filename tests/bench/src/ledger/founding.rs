@@ -43,7 +43,8 @@ pub fn found(dir: &Path, validators: usize) -> Result<Founded> {
     let (writers, guests) = writers(WRITERS)?;
     // The benchmark writes and forges records of rules 1. `scale` measures the newest rules.
     genesis::found_with(&nodes, &guests, &["--network", RANGE, "--rules", "1"], &Settings::for_bench())?;
-    let genesis = godwit::storage::genesis::load(Path::new(&nodes[0].genesis())).context("read the genesis")?.body;
+    let genesis =
+        godwit_config::storage::genesis::load(Path::new(&nodes[0].genesis())).context("read the genesis")?.body;
     Ok(Founded { nodes, genesis, writers })
 }
 
@@ -120,7 +121,7 @@ pub fn stop(mesh: &Mesh) -> Result<()> {
 
 /// The node's own key.
 pub fn key(node: &Node) -> Result<SigningKey> {
-    godwit::storage::key::read(Path::new(&node.path("site.key"))).context("read a site's key")
+    godwit_config::storage::key::read(Path::new(&node.path("site.key"))).context("read a site's key")
 }
 
 /// Where a node keeps its ledger.

@@ -128,7 +128,7 @@ impl Started {
 
     async fn writer(&self) -> Result<Writer> {
         let genesis =
-            godwit::storage::genesis::load(self.mesh.node(1).genesis().as_ref()).context("read the genesis")?;
+            godwit_config::storage::genesis::load(self.mesh.node(1).genesis().as_ref()).context("read the genesis")?;
         let mut writer = Writer::connect(genesis.mesh(), &genesis.body, self.keys.clone()).await?;
         if godwit_ledger::state::State::founded(&genesis).neighbourhood_bound().is_some() {
             writer.subscribe();

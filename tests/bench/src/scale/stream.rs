@@ -55,7 +55,7 @@ pub struct Stream {
 
 impl Stream {
     pub async fn new(writer: Writer) -> Self {
-        let platform = godwit::monitor::platform("false".as_ref()).await;
+        let platform = godwit_containers::monitor::platform::platform("false".as_ref()).await;
         let is_needed = |flag: &&Text<24>| cpu_features::is_needed(platform.architecture.as_str(), flag.as_str());
         let features = List::first(platform.cpu_features.iter().filter(is_needed).cloned());
         Self { writer, idle: VecDeque::new(), moving: HashMap::new(), features }

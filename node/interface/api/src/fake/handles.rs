@@ -1,5 +1,7 @@
 //! The fake site's implementation of the API's handles.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use godwit_ledger::block::Height;
 use godwit_protocol::event::EndReason;
@@ -26,6 +28,33 @@ use crate::view::*;
 pub struct FakeSite {
     pub containers: Vec<ContainerView>,
     pub notices: broadcast::Sender<Notice>,
+}
+
+/// The handle of a site that knows no stores of backups.
+struct NoBackups;
+
+impl BackupApi for NoBackups {}
+
+impl SiteHandle {
+    /// The handles of a site that implements all of them in one type.
+    pub(crate) fn of<S>(site: S, notices: broadcast::Sender<Notice>) -> Self
+    where
+        S: ReadApi + ContainerApi + VolumeApi + ImageApi + ClientApi + MeshApi + MembershipApi + ServiceApi,
+    {
+        let site = Arc::new(site);
+        Self {
+            reads: site.clone(),
+            containers: site.clone(),
+            volumes: site.clone(),
+            images: site.clone(),
+            backups: Arc::new(NoBackups),
+            clients: site.clone(),
+            mesh: site.clone(),
+            membership: site.clone(),
+            services: site,
+            notices,
+        }
+    }
 }
 
 impl ReadApi for FakeSite {

@@ -89,5 +89,3 @@ pub use usage::*;
 pub use user::*;
 pub use vehicle::*;
 pub use volumes::*;
-
-pub use crate::compat::requests::RecordFilter;

@@ -18,8 +18,6 @@ use prost::Message;
 use super::page_size;
 use crate::dirty::ranges;
 
-pub use crate::compat::image::*;
-
 /// `IMG_COMMON_MAGIC`, which precedes each image's own magic number (CRIU, `criu/include/magic.h`).
 const COMMON_MAGIC: u32 = 0x5456_4319;
 pub(super) const PAGEMAP_MAGIC: u32 = 0x5608_4025;

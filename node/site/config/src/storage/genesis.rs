@@ -9,8 +9,6 @@ use godwit_ledger::genesis::{BadGenesis, Genesis, VersionedGenesis};
 use godwit_protocol::version::FIRST_RULES;
 use serde::{Deserialize, Serialize};
 
-pub use crate::compat::*;
-
 /// 256 founders with 8 addresses each have some 700 KB.
 const FILE_MAX: u64 = 2 * 1024 * 1024;
 
@@ -183,11 +181,11 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         for name in ["genesis.toml", "genesis.json"] {
             let path = dir.path().join(name);
-            write_new(&path, &genesis()).unwrap();
-            let back = read(&path).unwrap();
-            assert_eq!(back, genesis());
+            create(&path, &genesis().into()).unwrap();
+            let back = load(&path).unwrap();
+            assert_eq!(back.body, genesis());
             assert_eq!(back.mesh(), genesis().mesh());
-            assert!(matches!(write_new(&path, &genesis()), Err(BadGenesisFile::Write { .. })));
+            assert!(matches!(create(&path, &genesis().into()), Err(BadGenesisFile::Write { .. })));
         }
     }
 
@@ -195,11 +193,11 @@ mod tests {
     fn a_file_that_founds_no_mesh_is_refused() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("genesis.toml");
-        assert!(matches!(read(&path), Err(BadGenesisFile::Read { .. })));
-        std::fs::write(&path, to_toml(&genesis()).replace("prefix = 16", "prefix = 31")).unwrap();
-        assert!(matches!(read(&path), Err(BadGenesisFile::Founds { .. })));
-        std::fs::write(&path, to_toml(&genesis()).replace("prefix", "praefix")).unwrap();
-        let refused = read(&path).unwrap_err();
+        assert!(matches!(load(&path), Err(BadGenesisFile::Read { .. })));
+        std::fs::write(&path, to_text(&genesis().into()).replace("prefix = 16", "prefix = 31")).unwrap();
+        assert!(matches!(load(&path), Err(BadGenesisFile::Founds { .. })));
+        std::fs::write(&path, to_text(&genesis().into()).replace("prefix", "praefix")).unwrap();
+        let refused = load(&path).unwrap_err();
         assert!(refused.to_string().contains("prefix"), "{refused}");
     }
 
@@ -214,7 +212,6 @@ mod tests {
             let path = dir.path().join(name);
             create(&path, &second).unwrap();
             assert_eq!(load(&path).unwrap(), second);
-            assert!(read(&path).unwrap_err().to_string().contains("rules 2"), "it would give another mesh's id");
         }
         create(&dir.path().join("future"), &future).unwrap();
         assert!(load(&dir.path().join("future")).unwrap_err().to_string().contains("upgrade godwit"));

@@ -1,4 +1,0 @@
-//! The released form of the API's requests.
-
-mod adapter;
-pub mod requests;
