@@ -225,10 +225,8 @@ handles! {
 
     /// The enrolment of clients.
     trait ClientApi {
-        /// Gives a client a free address, unless it has one.
+        /// Gives a client a free address, unless it has one, and the labels if there are any.
         fn enroll(&self, enroll: Enroll) -> Pending<Enrolled>;
-        /// As `enroll`, and gives it exactly these labels.
-        fn enroll_with_labels(&self, enroll: Enroll, labels: Vec<String>) -> Pending<Enrolled>;
         fn unenroll(&self, client: ClientId) -> Pending<()>;
         fn client_tokens(&self) -> Pending<Vec<ClientTokenView>>;
         fn create_client_token(&self, wanted: NewClientToken) -> Pending<ClientTokenView>;
@@ -282,7 +280,7 @@ handles! {
         fn cancel_recovery(&self) -> Pending<()>;
         /// This site's invitations, newest first.
         fn invitations(&self) -> Pending<Vec<InvitationView>>;
-        fn invite(&self, terms: InvitationTerms) -> Pending<Invited>;
+        fn invite(&self, terms: Invite) -> Pending<Invited>;
         fn revoke(&self, invitation: SiteId) -> Pending<()>;
     }
 
@@ -291,7 +289,7 @@ handles! {
         /// All profiles of the mesh, of all tenants.
         fn profiles(&self) -> Pending<Vec<ProfileView>>;
         /// Adds or replaces a profile.
-        fn add_profile(&self, add: AddProfile, gpu_share: Option<godwit_options::DeviceShare>) -> Pending<ProfileView>;
+        fn add_profile(&self, add: AddProfile) -> Pending<ProfileView>;
         fn remove_profile(&self, profile: ProfileId) -> Pending<()>;
         /// Finds or starts a container that meets a deadline.
         fn assign(&self, assign: Assign) -> Pending<AssignmentView>;

@@ -70,7 +70,7 @@ use super::stream;
 use super::tenancy::Tenancy;
 use super::view::{
     Appended, ContainerView, Deploy, Drain, Draining, HealthView, ImageView, LoadImage, LogItem, MembersView, MeshView,
-    MigrateRequest, OfferView, Offered, SiteView, StatusView, TimelineView,
+    Migrate, OfferView, Offered, SiteView, StatusView, TimelineView,
 };
 
 /// Blocks in one answer.
@@ -435,13 +435,13 @@ struct Forcing {
 /// Offer a container for migration.
 ///
 /// The answer is 409 if the container is at the preferred or only target already.
-#[utoipa::path(post, path = "/v1/containers/{container}/migrate", params(Forcing, ("container" = String, Path, description = "Container name, id or unique id prefix.")), request_body = MigrateRequest,
+#[utoipa::path(post, path = "/v1/containers/{container}/migrate", params(Forcing, ("container" = String, Path, description = "Container name, id or unique id prefix.")), request_body = Migrate,
     responses((status = ACCEPTED, body = Offered), (status = "default", body = ApiProblem)))]
 async fn migrate(
     State(api): State<Api>,
     PathParam(name): PathParam,
     Params(Forcing { force, restart }): Params<Forcing>,
-    Body(MigrateRequest { prefer, to }): Body<MigrateRequest>,
+    Body(Migrate { prefer, to }): Body<Migrate>,
 ) -> Result<(StatusCode, Json<Offered>), ApiProblem> {
     let container = api.container(&name).await?;
     let (prefer, to) = match (prefer, to) {

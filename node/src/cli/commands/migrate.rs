@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use clap::Args;
 use futures::{Stream, StreamExt};
 use godwit_api::request::Notice;
-use godwit_api::view::{ContainerView, MigrateRequest, OfferState, OfferView, Offered, TimelineView};
+use godwit_api::view::{ContainerView, Migrate, OfferState, OfferView, Offered, TimelineView};
 use godwit_daemon::say;
 use godwit_project::client::ApiClient;
 use godwit_project::terminal::error::{ApiError, CliError};
@@ -76,8 +76,8 @@ pub struct MigrateArgs {
 }
 
 impl MigrateArgs {
-    fn request(&self) -> MigrateRequest {
-        MigrateRequest { prefer: self.prefer.clone(), to: self.to.clone() }
+    fn request(&self) -> Migrate {
+        Migrate { prefer: self.prefer.clone(), to: self.to.clone() }
     }
 
     /// The name of the preferred or only target.

@@ -14,7 +14,7 @@ use crate::caller::Caller;
 use crate::error::{ApiProblem, Kind};
 use crate::operation::{Operation, Target};
 use crate::resolve::{Candidate, one};
-use crate::view::{ClientView, Enroll, Enrolled, LabelledEnroll, Update, Updated};
+use crate::view::{ClientView, Enroll, Enrolled, Update, Updated};
 
 pub(super) fn described() -> OpenApiRouter<Api> {
     OpenApiRouter::new().routes(routes!(clients, enroll)).routes(routes!(unenroll)).routes(routes!(update))
@@ -27,22 +27,15 @@ async fn clients(State(api): State<Api>) -> Answer<Vec<ClientView>> {
 }
 
 /// Enrol a client with a free mesh address. An enrolled client keeps its name and address.
-#[utoipa::path(post, path = "/v1/clients", request_body = LabelledEnroll,
+#[utoipa::path(post, path = "/v1/clients", request_body = Enroll,
     responses((status = OK, body = Enrolled), (status = "default", body = ApiProblem)))]
-async fn enroll(
-    State(api): State<Api>,
-    Body(LabelledEnroll { client, name, labels }): Body<LabelledEnroll>,
-) -> Answer<Enrolled> {
-    let enroll = Enroll { client, name };
+async fn enroll(State(api): State<Api>, Body(enroll): Body<Enroll>) -> Answer<Enrolled> {
     let name = enroll.name.as_str();
     if name.trim().is_empty() || name.contains(char::is_control) {
         return Err(ApiProblem::new(Kind::Invalid, "the client's name is empty or has control characters")
             .remedy("give a name such as car-7"));
     }
-    let ask = || match labels.clone() {
-        Some(labels) => api.site.clients.enroll_with_labels(enroll.clone(), labels),
-        None => api.site.clients.enroll(enroll.clone()),
-    };
+    let ask = || api.site.clients.enroll(enroll.clone());
     match ask().await {
         // Another record may have enrolled this client or taken the address first.
         Err(problem) if problem.kind == Kind::Conflict => ask().await.map(Json),

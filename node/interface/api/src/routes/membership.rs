@@ -13,7 +13,7 @@ use crate::error::ApiProblem;
 use crate::guard::Visit;
 use crate::resolve::{Candidate, one};
 use crate::users::Users;
-use crate::view::{InvitationTerms, InvitationView, Invite, Invited, ProposalView, Propose, SiteView};
+use crate::view::{InvitationView, Invite, Invited, ProposalView, Propose, SiteView};
 
 pub(super) fn described() -> OpenApiRouter<Api> {
     OpenApiRouter::new()
@@ -87,13 +87,13 @@ async fn invitations(State(api): State<Api>) -> Answer<Vec<InvitationView>> {
 }
 
 /// Invite one site or several. The invitation expires at the latest with the caller's token.
-#[utoipa::path(post, path = "/v1/invitations", request_body = InvitationTerms,
+#[utoipa::path(post, path = "/v1/invitations", request_body = Invite,
     responses((status = CREATED, body = Invited), (status = "default", body = ApiProblem)))]
 async fn invite(
     State(api): State<Api>,
     users: Result<Users, ApiProblem>,
     visit: Visit,
-    Body(mut invite): Body<InvitationTerms>,
+    Body(mut invite): Body<Invite>,
 ) -> Created<Invited> {
     if let Some((_, Some(expires))) = visit.credential
         && visit.token_key().is_some()

@@ -14,7 +14,7 @@ use crate::error::{ApiProblem, Kind};
 use crate::guard::Visit;
 use crate::resolve::{Candidate, one};
 use crate::users::Users;
-use crate::view::{Assign, AssignmentView, AvailabilityView, Explanation, NewProfile, ProfileView};
+use crate::view::{AddProfile, Assign, AssignmentView, AvailabilityView, Explanation, ProfileView};
 
 pub(super) fn described() -> OpenApiRouter<Api> {
     OpenApiRouter::new()
@@ -56,14 +56,14 @@ async fn profiles(State(api): State<Api>, caller: Caller) -> Answer<Vec<ProfileV
 }
 
 /// Add or replace a profile.
-#[utoipa::path(post, path = "/v1/profiles", request_body = NewProfile,
+#[utoipa::path(post, path = "/v1/profiles", request_body = AddProfile,
     responses((status = CREATED, body = ProfileView), (status = "default", body = ApiProblem)))]
 async fn add_profile(
     State(api): State<Api>,
     caller: Caller,
     users: Result<Users, ApiProblem>,
     visit: Visit,
-    Body(NewProfile { profile: mut add, gpu_share }): Body<NewProfile>,
+    Body(mut add): Body<AddProfile>,
 ) -> Created<ProfileView> {
     visit.describe(add.name.as_str());
     if let Some(tenant) = caller.tenant_for(add.tenant.as_ref().map(Text::as_str))? {
@@ -74,7 +74,7 @@ async fn add_profile(
         users?.check_tenant(&tenant)?;
         add.tenant = Some(Text::clipped(&tenant));
     }
-    Ok((StatusCode::CREATED, Json(api.site.services.add_profile(add, gpu_share).within(STOP_WAIT).await?)))
+    Ok((StatusCode::CREATED, Json(api.site.services.add_profile(add).within(STOP_WAIT).await?)))
 }
 
 /// Remove a profile. Its containers keep running; those of its service are removed once they are idle.

@@ -15,19 +15,6 @@ pub struct Enroll {
     /// A name for the client, of 1 to 63 bytes.
     #[schema(value_type = String)]
     pub name: Text<63>,
-}
-
-/// A request to enrol a client, as the route takes it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-#[schema(as = Enroll)]
-pub struct LabelledEnroll {
-    /// The client's id, which `godwit-client init` prints.
-    #[schema(value_type = String)]
-    pub client: ClientId,
-    /// A name for the client, of 1 to 63 bytes.
-    #[schema(value_type = String)]
-    pub name: Text<63>,
     /// Its labels, each as `KEY=VALUE`. If they are given, they replace those of an enrolled client.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub labels: Option<Vec<String>>,

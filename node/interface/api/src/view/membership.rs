@@ -78,35 +78,10 @@ pub struct ProposalView {
     pub can_decide: bool,
 }
 
-/// A request to invite a site.
+/// A request to invite one site or several.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Invite {
-    /// `member`, the default, or `observer`.
-    #[serde(default)]
-    #[schema(value_type = Option<String>)]
-    pub role: Option<Role>,
-    /// Its lifetime, at most seven days; an hour by default.
-    #[serde(default)]
-    #[schema(value_type = Option<u64>)]
-    pub expires_ms: Option<Millis>,
-    /// Whether the new site may give commands to the operator's other sites. By default it may, unless the invitation has several
-    /// uses or is ephemeral.
-    #[serde(default)]
-    pub commands: Option<bool>,
-}
-
-impl Invite {
-    /// The default of `expires_ms`.
-    pub const LIFETIME: Millis = Millis(3_600_000);
-}
-
-/// A request to invite one site or several.
-// The released `Invite` cannot get further fields.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-#[schema(as = Invite)]
-pub struct InvitationTerms {
     /// `member`, the default, or `observer`.
     #[serde(default)]
     #[schema(value_type = Option<String>)]
@@ -124,6 +99,11 @@ pub struct InvitationTerms {
     /// Whether its sites get no vote, and are removed after a silence; false by default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ephemeral: Option<bool>,
+}
+
+impl Invite {
+    /// The default of `expires_ms`.
+    pub const LIFETIME: Millis = Millis(3_600_000);
 }
 
 /// A new invitation. The site keeps only its public key.

@@ -50,7 +50,6 @@ pub use actor::*;
 pub use application::*;
 pub use backup::*;
 pub use client::*;
-pub use client::{ClientTokenView, LabelledEnroll, NewClientToken};
 pub use constraints::*;
 pub use container::*;
 pub use deploy::*;

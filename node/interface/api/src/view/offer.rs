@@ -7,21 +7,10 @@ use godwit_protocol::{Bytes, ContainerId, Millis, OfferId, PerMille, SiteId, Tim
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// A request to migrate a container to the best bidder.
+/// A request to migrate a container.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Migrate {
-    /// The preferred target, by name, id or unique id prefix. The preference raises that site's score.
-    #[serde(default)]
-    pub prefer: Option<String>,
-}
-
-/// A request to migrate a container.
-// `Migrate` is its released form, which programs build field by field.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-#[schema(as = Migrate)]
-pub struct MigrateRequest {
     /// The preferred target, by name, id or unique id prefix. The preference raises that site's score.
     #[serde(default)]
     pub prefer: Option<String>,

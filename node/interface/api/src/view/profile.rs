@@ -7,8 +7,7 @@ use godwit_protocol::operator::TenantName;
 use godwit_protocol::profile::{MAX_POINTS, MAX_WORKLOADS, NamedProfile, Priority, ProfileName, Service, Workload};
 use godwit_protocol::{Address, Bytes, ContainerId, MilliCpu, Millis, PerMille, ProfileId, SiteId};
 use serde::{Deserialize, Serialize};
-use utoipa::openapi::{Ref, RefOr, Schema};
-use utoipa::{PartialSchema, ToSchema};
+use utoipa::ToSchema;
 
 /// A named profile.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
@@ -89,6 +88,10 @@ pub struct AddProfile {
     /// Replace the profile of this name, if there is one.
     #[serde(default)]
     pub replace: bool,
+    /// The most that a container reserves of each GPU; the whole GPU if absent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub gpu_share: Option<godwit_options::DeviceShare>,
 }
 
 /// The container that sites start for a profile's requests.
@@ -241,47 +244,6 @@ impl AssignmentCase {
             Self::Displaced => "displaced",
             Self::Cloud => "cloud",
         }
-    }
-}
-
-/// A new profile, with its part of a GPU.
-// Programs build `AddProfile` field by field, so it gets no new one.
-#[derive(Clone, Debug, Serialize)]
-pub struct NewProfile {
-    #[serde(flatten)]
-    pub profile: AddProfile,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub gpu_share: Option<godwit_options::DeviceShare>,
-}
-
-impl PartialSchema for NewProfile {
-    fn schema() -> RefOr<Schema> {
-        let (mut schema, mut share) = (AddProfile::schema(), Ref::from_schema_name("DeviceShare"));
-        share.description = "The most that a container reserves of each GPU; the whole GPU if absent.".into();
-        if let RefOr::T(Schema::Object(object)) = &mut schema {
-            object.properties.insert("gpu_share".into(), share.into());
-        }
-        schema
-    }
-}
-
-impl ToSchema for NewProfile {
-    fn name() -> std::borrow::Cow<'static, str> {
-        AddProfile::name()
-    }
-
-    fn schemas(schemas: &mut Vec<(String, RefOr<Schema>)>) {
-        AddProfile::schemas(schemas);
-    }
-}
-
-impl<'de> Deserialize<'de> for NewProfile {
-    /// `flatten` would accept unknown fields.
-    fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let mut fields = serde_json::Map::deserialize(deserializer)?;
-        let share = serde_json::from_value(fields.remove("gpu_share").unwrap_or_default());
-        let both = share.and_then(|gpu_share| Ok(Self { profile: serde_json::from_value(fields.into())?, gpu_share }));
-        both.map_err(serde::de::Error::custom)
     }
 }
 

@@ -157,7 +157,8 @@ impl Commands {
         if !is_enrolled {
             let name =
                 Text::clipped(Some(name.as_str().trim()).filter(|name| !name.is_empty()).unwrap_or(&client.short()));
-            let enrol = || Arc::clone(&self).enroll(Enroll { client, name: name.clone() }, Some(labels.clone()));
+            let enrol =
+                || Arc::clone(&self).enroll(Enroll { client, name: name.clone(), labels: Some(labels.clone()) });
             match enrol().await {
                 // Another enrolment has taken the address first.
                 Err(problem) if problem.kind == Kind::Conflict => enrol().await,

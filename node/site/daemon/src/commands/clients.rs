@@ -13,7 +13,7 @@ use godwit_api::view::{Enroll, Enrolled, MeshView, OutdatedVehicle, Updated};
 use godwit_daemon_routing::address;
 use godwit_os::deadline::scaled;
 use godwit_protocol::attributes::Attributes;
-use godwit_protocol::bounded::List;
+use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::constraints::Label;
 use godwit_protocol::record::client::{ClientChange, ClientLabels, ClientRecord};
 use godwit_protocol::{ClientId, ContainerId, Message, SiteId};
@@ -53,9 +53,9 @@ impl Commands {
         vehicles.filter(|vehicle| vehicle.newest_rules < Some(mesh.newest_rules)).collect()
     }
 
-    pub async fn enroll(self: Arc<Self>, enroll: Enroll, labels: Option<Vec<String>>) -> Result<Enrolled, ApiProblem> {
+    pub async fn enroll(self: Arc<Self>, Enroll { client, name, labels }: Enroll) -> Result<Enrolled, ApiProblem> {
         let labels = labels.as_deref().map(parse_labels).transpose()?;
-        self.change_clients(move |core| plan_enroll(core, enroll, labels)).await
+        self.change_clients(move |core| plan_enroll(core, client, name, labels)).await
     }
 
     pub async fn unenroll(self: Arc<Self>, client: ClientId) -> Result<(), ApiProblem> {
@@ -112,7 +112,7 @@ pub(super) fn parse_labels(labels: &[String]) -> Result<ClientLabels, ApiProblem
     List::new(all).map(ClientLabels).map_err(|long| invalid(format!("a client has at most {} labels", long.most)))
 }
 
-fn plan_enroll(core: &LoopCore, Enroll { client, name }: Enroll, labels: Option<ClientLabels>) -> Plan<Enrolled> {
+fn plan_enroll(core: &LoopCore, client: ClientId, name: Text<63>, labels: Option<ClientLabels>) -> Plan<Enrolled> {
     let (state, me) = (core.ledger.state(), &core.context.me);
     let known = state.client(&client);
     let name = known.map_or(name, |known| known.name.clone());

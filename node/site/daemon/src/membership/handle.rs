@@ -4,9 +4,7 @@ use std::sync::Arc;
 
 use godwit_api::handles::MembershipApi;
 use godwit_api::pending::Pending;
-use godwit_api::view::{
-    InvitationTerms, InvitationView, Invited, ProposalView, Propose, Recover, RecoveryView, SiteView,
-};
+use godwit_api::view::{InvitationView, Invite, Invited, ProposalView, Propose, Recover, RecoveryView, SiteView};
 use godwit_protocol::{Hash, SiteId};
 
 use super::Governance;
@@ -58,7 +56,7 @@ impl MembershipApi for MembershipHandle {
         Pending::ready(Ok(Governance::invitations(&self.0)))
     }
 
-    fn invite(&self, terms: InvitationTerms) -> Pending<Invited> {
+    fn invite(&self, terms: Invite) -> Pending<Invited> {
         let this = Arc::clone(&self.0);
         Pending::detach(async move { Governance::invite(&this, &terms) })
     }

@@ -3,7 +3,7 @@
 use ed25519_dalek::SigningKey;
 use godwit_api::acting;
 use godwit_api::error::{ApiProblem, Kind};
-use godwit_api::view::{InvitationState, InvitationTerms, InvitationView, Invite, Invited};
+use godwit_api::view::{InvitationState, InvitationView, Invite, Invited};
 use godwit_config::storage::json;
 use godwit_config::storage::layout::INVITATIONS;
 use godwit_ledger::state::State;
@@ -60,7 +60,7 @@ impl Governance {
         self.invitations.lock().iter().rev().map(Issued::view).collect()
     }
 
-    pub(super) fn invite(&self, terms: &InvitationTerms) -> Result<Invited, ApiProblem> {
+    pub(super) fn invite(&self, terms: &Invite) -> Result<Invited, ApiProblem> {
         let (state, lifetime) = (self.state(), terms.expires_ms.unwrap_or(Invite::LIFETIME));
         let me = state.member(&self.me()).filter(|me| state.is_eligible(&me.site));
         let me =

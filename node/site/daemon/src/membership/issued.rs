@@ -2,7 +2,7 @@
 //!
 //! Invariant: the first use is stored where 0.3.0 reads it, so that release takes a partly used invitation for used up.
 
-use godwit_api::view::{InvitationState, InvitationTerms, InvitationView};
+use godwit_api::view::{InvitationState, InvitationView, Invite};
 use godwit_options::clock::now;
 use godwit_protocol::actor::Actor;
 use godwit_protocol::record::membership::Role;
@@ -45,7 +45,7 @@ const fn once() -> usize {
 }
 
 impl Issued {
-    pub fn new(key: SiteId, terms: &InvitationTerms, expires: Time, by: Option<Actor>) -> Self {
+    pub fn new(key: SiteId, terms: &Invite, expires: Time, by: Option<Actor>) -> Self {
         // Such an invitation lies in a disk image or in user data, where many can read it.
         let is_exposed = terms.ephemeral == Some(true) || terms.uses.is_some_and(|uses| uses > 1);
         Self {

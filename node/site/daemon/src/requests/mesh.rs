@@ -85,11 +85,7 @@ impl MeshApi for Requests {
 #[deny(clippy::missing_trait_methods)]
 impl ClientApi for Requests {
     fn enroll(&self, enroll: Enroll) -> Pending<Enrolled> {
-        self.run(|commands, _| commands.enroll(enroll, None))
-    }
-
-    fn enroll_with_labels(&self, enroll: Enroll, labels: Vec<String>) -> Pending<Enrolled> {
-        self.run(|commands, _| commands.enroll(enroll, Some(labels)))
+        self.run(|commands, _| commands.enroll(enroll))
     }
 
     fn client_tokens(&self) -> Pending<Vec<ClientTokenView>> {

@@ -18,9 +18,9 @@ impl ServiceApi for ServiceHandle {
         Pending::spawn(async move { Services::profiles(&this).await })
     }
 
-    fn add_profile(&self, add: AddProfile, gpu_share: Option<godwit_options::DeviceShare>) -> Pending<ProfileView> {
+    fn add_profile(&self, add: AddProfile) -> Pending<ProfileView> {
         let this = Arc::clone(&self.0);
-        Pending::detach(async move { Services::add_profile(&this, add, gpu_share).await })
+        Pending::detach(async move { Services::add_profile(&this, add).await })
     }
 
     fn remove_profile(&self, profile: ProfileId) -> Pending<()> {

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::view::{AddProfile, ProfileView, ServiceView};
-use godwit_options::DeviceShare;
 use godwit_protocol::attributes::Attributes;
 use godwit_protocol::constraints::Constraints;
 use godwit_protocol::device::{DEVICE_RULES, Portion};
@@ -49,11 +48,8 @@ impl Services {
         Ok(views)
     }
 
-    pub(super) async fn add_profile(
-        &self,
-        add: AddProfile,
-        share: Option<DeviceShare>,
-    ) -> Result<ProfileView, ApiProblem> {
+    pub(super) async fn add_profile(&self, add: AddProfile) -> Result<ProfileView, ApiProblem> {
+        let share = add.gpu_share;
         share
             .map_or(Ok(()), |share| share.check(add.gpu > 0))
             .map_err(|error| ApiProblem::new(Kind::Invalid, error))?;

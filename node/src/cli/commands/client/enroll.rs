@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use futures::StreamExt;
-use godwit_api::view::{ClientView, Enrolled, LabelledEnroll, Update, Updated};
+use godwit_api::view::{ClientView, Enroll, Enrolled, Update, Updated};
 use godwit_project::client::ApiClient;
 use godwit_project::terminal::error::CliError;
 use godwit_project::terminal::input;
@@ -58,7 +58,7 @@ pub async fn enroll(api: &ApiClient, args: EnrollArgs, out: Out) -> Result<(), C
     let Some((client, name)) = args.client.zip(args.name) else {
         return enroll_all(api, &args.from.unwrap_or_default(), labels, out).await;
     };
-    let request = LabelledEnroll { client, name, labels };
+    let request = Enroll { client, name, labels };
     let enrolled: Enrolled = api.post(&["v1", "clients"], &request).await?;
     out.remark(&format!("client {} is enrolled as {}", short(&enrolled.client), enrolled.name));
     let update = Update { add_clients: List::first([client.to_string()]), ..Update::default() };

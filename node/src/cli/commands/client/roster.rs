@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use csv::StringRecord;
-use godwit_api::view::LabelledEnroll;
+use godwit_api::view::Enroll;
 use godwit_project::terminal::sheet::{Header, line_number, reader};
 use godwit_protocol::ClientId;
 use godwit_protocol::bounded::Text;
@@ -19,7 +19,7 @@ const SHOWN_MAX: usize = 10;
 /// The clients of a file, and the headings of the columns that mean nothing.
 #[derive(Debug, PartialEq)]
 pub struct Roster {
-    pub clients: Vec<LabelledEnroll>,
+    pub clients: Vec<Enroll>,
     pub ignored: Vec<String>,
 }
 
@@ -81,7 +81,7 @@ fn id_in(field: &str) -> Option<ClientId> {
     field.trim().trim_matches(['\'', '=', '"']).to_lowercase().parse().ok()
 }
 
-fn client_in(row: &StringRecord, columns: Columns, width: usize) -> Result<LabelledEnroll, String> {
+fn client_in(row: &StringRecord, columns: Columns, width: usize) -> Result<Enroll, String> {
     if row.iter().skip(width).any(|field| !field.is_empty()) {
         return Err(
             "it has more fields than there are columns: put quotes around a field that has the delimiter".to_owned()
@@ -98,7 +98,7 @@ fn client_in(row: &StringRecord, columns: Columns, width: usize) -> Result<Label
         let parts = all.split(|c: char| c.is_whitespace() || ",;|".contains(c)).filter(|part| !part.is_empty());
         parts.map(|part| part.parse::<Label>().map(|label| label.to_string()).map_err(|bad| bad.to_string())).collect()
     };
-    Ok(LabelledEnroll { client, name, labels: labels.map(each).transpose()? })
+    Ok(Enroll { client, name, labels: labels.map(each).transpose()? })
 }
 
 #[cfg(test)]
@@ -107,7 +107,7 @@ mod tests {
 
     fn read(text: &str) -> Result<Vec<String>, String> {
         let text = text.replace("@a", &"ab".repeat(32)).replace("@A", &"AB".repeat(32)).replace("@c", &"cd".repeat(32));
-        let line = |one: &LabelledEnroll| {
+        let line = |one: &Enroll| {
             format!("{} {} {}", one.client.short(), one.name, one.labels.clone().unwrap_or_default().join("+"))
         };
         parse(&text).map(|roster| roster.clients.iter().map(line).collect())

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use godwit_api::view::{ContainerState, ContainerView, MigrateRequest, OfferView};
+use godwit_api::view::{ContainerState, ContainerView, Migrate, OfferView};
 use godwit_options::error::chain;
 use godwit_project::client::ApiClient;
 use godwit_project::terminal::error::{ApiError, CliError};
@@ -91,8 +91,8 @@ impl ProjectMove {
         let mut notices = api.notices().await?;
         let site = prefer.map(|site| site.to_string());
         let request = match args.to {
-            Some(_) => MigrateRequest { prefer: None, to: site },
-            None => MigrateRequest { prefer: site, to: None },
+            Some(_) => Migrate { prefer: None, to: site },
+            None => Migrate { prefer: site, to: None },
         };
         self.offer = offer_when_settled(api, &leader.to_string(), &request, args, out).await?;
         let Some(offer) = self.offer else {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use godwit_api::error::Kind;
 use godwit_api::resolve::{Candidate, one};
-use godwit_api::view::{ContainerView, MigrateRequest, OfferState, OfferView, Offered, SiteView};
+use godwit_api::view::{ContainerView, Migrate, OfferState, OfferView, Offered, SiteView};
 use godwit_daemon::say;
 use godwit_project::client::ApiClient;
 use godwit_project::terminal::error::ApiError;
@@ -24,7 +24,7 @@ const EARLIER_MOVE_WAIT: Duration = Duration::from_secs(600);
 pub(super) async fn offer_when_settled(
     api: &ApiClient,
     container: &str,
-    request: &MigrateRequest,
+    request: &Migrate,
     args: &MigrateArgs,
     out: Out,
 ) -> Result<Option<OfferId>, ApiError> {

@@ -151,8 +151,7 @@ pub async fn measure(
         plot::plot(file, &fits).map_err(|source| CliError::Part { what: "write the plot", source, remedy: None })?;
     }
     if let Some(name) = &args.save {
-        let saved: ProfileView =
-            api()?.post(&["v1", "profiles"], &args.common.with_share(service(name, args, &fits, start)?)).await?;
+        let saved: ProfileView = api()?.post(&["v1", "profiles"], &service(name, args, &fits, start)?).await?;
         out.remark(&format!("saved the service {name} with a deadline of {}", saved.deadline_ms));
     }
     Ok(())

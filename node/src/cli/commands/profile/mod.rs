@@ -6,7 +6,7 @@ mod plot;
 mod samples;
 
 use clap::{Args, Subcommand};
-use godwit_api::view::{AddProfile, NewProfile, ProfileView, ServiceView};
+use godwit_api::view::{AddProfile, ProfileView, ServiceView};
 use godwit_project::client::ApiClient;
 use godwit_project::client::profiles::list;
 use godwit_project::deployment::devices::ShareArgs;
@@ -84,10 +84,6 @@ impl ProfileArgs {
         if self.stateless { Kind::Stateless } else { Kind::Stateful }
     }
 
-    fn with_share(&self, profile: AddProfile) -> NewProfile {
-        NewProfile { profile, gpu_share: self.share.over(None) }
-    }
-
     fn request(&self, name: &str, cpu_m: MilliCpu, deadline_ms: Millis) -> Result<AddProfile, CliError> {
         Ok(AddProfile {
             name: plain(name, "the profile's name")?,
@@ -101,6 +97,7 @@ impl ProfileArgs {
             service: None,
             constraints: Default::default(),
             replace: self.replace,
+            gpu_share: self.share.over(None),
         })
     }
 }
@@ -115,7 +112,7 @@ pub async fn run(
         ProfileCommand::List => out.show(&list(&api()?).await?, |all| profiles_table(all)),
         ProfileCommand::Add { name, cpus, deadline, tenant, common } => {
             let tenant = tenant.map(|tenant| plain(&tenant, "--tenant")).transpose()?;
-            let add = common.with_share(AddProfile { tenant, ..common.request(&name, cpus, deadline)? });
+            let add = AddProfile { tenant, ..common.request(&name, cpus, deadline)? };
             out.show(&api()?.post(&["v1", "profiles"], &add).await?, |added| {
                 profiles_table(std::slice::from_ref(added))
             })

@@ -2,7 +2,7 @@
 
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
-use godwit_api::view::{InvitationTerms, InvitationView, Invited};
+use godwit_api::view::{InvitationView, Invite, Invited};
 use godwit_project::client::ApiClient;
 use godwit_project::terminal::error::CliError;
 use godwit_project::terminal::input;
@@ -70,7 +70,7 @@ pub async fn invite(api: &ApiClient, args: &InviteArgs, out: Out) -> Result<(), 
         let headings = ["ID", "ROLE", "STATE", "USED BY", "EXPIRES (UTC)", "USES", "EPHEMERAL"];
         return out.show(&all, |all| table(&headings, &all.iter().map(row).collect::<Vec<_>>()));
     }
-    let invite = InvitationTerms {
+    let invite = Invite {
         role: args.role,
         expires_ms: Some(args.expires),
         commands: (args.commands || args.no_commands).then_some(args.commands),

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use clap::Args;
 use futures::{StreamExt, TryStreamExt, stream};
 use godwit_api::view::{
-    CapacityView, CheckView, ContainerState, ContainerView, MigrateRequest, Offered, PassageVerdict, ShareView,
-    SiteView, StatsView,
+    CapacityView, CheckView, ContainerState, ContainerView, Migrate, Offered, PassageVerdict, ShareView, SiteView,
+    StatsView,
 };
 use godwit_options::error::chain;
 use godwit_project::client::ApiClient;
@@ -172,8 +172,7 @@ fn is_free(one: &ContainerView) -> bool {
 impl PlannedMove {
     /// Makes the move and waits for its end. Returns why the container stayed, if it did.
     async fn run(&mut self, api: &ApiClient) -> Result<Option<String>, ApiError> {
-        let (leader, request) =
-            (self.leader.to_string(), MigrateRequest { prefer: None, to: Some(self.target.to_string()) });
+        let (leader, request) = (self.leader.to_string(), Migrate { prefer: None, to: Some(self.target.to_string()) });
         let before: Vec<ContainerView> = api.get(&["v1", "containers"], &[]).await?;
         let Offered { offer } = match api.post(&["v1", "containers", &leader, "migrate"], &request).await {
             Err(error @ ApiError::Refused(_)) => return Ok(Some(chain(&error))),
