@@ -14,7 +14,7 @@ use crate::machine::{check_host, criu_series};
 use crate::record::bid::Reason;
 use crate::signed::Signable;
 
-/// The rules of the first release.
+/// The rules of a genesis that names none.
 pub const FIRST_RULES: u16 = 1;
 
 /// The rules that add tagged attributes and mesh parameters.
@@ -47,7 +47,7 @@ pub const SEAT_RULES: u16 = 4;
 /// The rules from which the ledger has fleets.
 pub const FLEET_RULES: u16 = 4;
 
-/// The first rules under which containers sleep. An older program would start a sleeper from its beginning.
+/// The first rules under which containers sleep.
 pub const SLEEP_RULES: u16 = 4;
 
 /// The first rules under which an offer that follows a client holds none of its signals.
@@ -78,6 +78,12 @@ pub const LABEL_CASE_RULES: u16 = 5;
 /// neither a claim on a volume nor a replaced key takes anything from it.
 pub const STRANGER_RULES: u16 = 5;
 
+/// The newest rules of Godwit 0.4.0, the oldest release that this one works beside.
+pub const OLDEST_PEER_RULES: u16 = 5;
+
+/// The newest rules of Godwit 0.5.0. A site that supports them has all features of that release, under whatever rules it runs.
+pub const RELEASE_5_RULES: u16 = 6;
+
 /// The newest rules that this release supports. A new mesh begins with them. Rules 1 to 5 are released, and never change.
 pub const NEWEST_RULES: u16 = 6;
 
@@ -90,7 +96,7 @@ pub const fn supports(rules: u16) -> bool {
     FIRST_RULES <= rules && rules <= NEWEST_RULES
 }
 
-/// A site's versions and status, gossiped on a topic that the first release does not subscribe to.
+/// A site's versions and status, gossiped on a topic of their own.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Announcement {
     /// Rises with each announcement of the site, so that an older one cannot replace a newer one.
@@ -111,6 +117,14 @@ pub struct Software {
     pub version: Text<32>,
     /// The newest rules that it supports.
     pub newest_rules: u16,
+}
+
+impl Software {
+    /// Whether the release is older than 0.4.0. Its site gets no containers and no commands, but catches up and votes.
+    #[must_use]
+    pub const fn is_too_old(&self) -> bool {
+        self.newest_rules < OLDEST_PEER_RULES
+    }
 }
 
 // Asserted by any site, about itself.
@@ -223,8 +237,7 @@ impl Capabilities {
         Attributes::default().with(&self.software).with(&self.streams).with(&self.host).with(&status)
     }
 
-    /// The attributes of the site's offers and bids. They name the oldest CRIU that restores the site's images, because a bidder of an
-    /// earlier release compares its own version with that.
+    /// The attributes of the site's offers and bids. They name the oldest CRIU that restores the site's images.
     #[must_use]
     pub fn for_handoff(&self) -> Attributes {
         let host = RestoreHost { criu: criu_series(self.host.criu), ..self.host };
@@ -233,12 +246,15 @@ impl Capabilities {
 }
 
 /// Checks that a container can move between two sites, by their attributes. An attribute that either side lacks is not
-/// checked, because the first release announces none.
+/// checked.
 ///
 /// # Errors
-/// The reason to decline. It is always a text, which sites of every release can decode.
+/// The reason to decline.
 pub fn check_handoff(source: &Attributes, target: &Attributes, stateful: bool) -> Result<(), Reason> {
     let decline = |text: &str| Err(Reason::Failed(Text::clipped(text)));
+    if source.get::<Software>().is_some_and(|its| its.is_too_old()) {
+        return decline("the source runs a release before 0.4.0: upgrade godwit there");
+    }
     if let (Some(ours), Some(theirs)) = (source.get::<Streams>(), target.get::<Streams>())
         && let Some(stream) = ours.0.iter().find(|s| s.handoff && ours.common(&theirs, s.name.as_str()).is_none())
     {

@@ -56,14 +56,6 @@ const X86: [&[(u8, &str)]; 12] = [
     &[(0, "avx10_1"), (1, "avx10_2"), (2, "avx10_3")],
 ];
 
-/// The instruction sets of [`X86`] that a processor may have although `/proc/cpuinfo` does not list them. Linux has no name for most.
-/// It hides the last two where they are faulty, as `rdseed` is on Zen 5, and a guest's CPUID then still shows them.
-#[rustfmt::skip]
-const X86_UNLISTED: [&str; 18] = [
-    "sha512", "sm3", "sm4", "rao_int", "cmpccxadd", "amx_fp16", "avx_ifma", "movrs", "avx_vnni_int8", "avx_ne_convert",
-    "amx_complex", "avx_vnni_int16", "apx", "avx10_1", "avx10_2", "avx10_3", "rdrand", "rdseed",
-];
-
 /// The first bits of `AT_HWCAP` and of `AT_HWCAP2` (Linux, `arch/arm64/include/uapi/asm/hwcap.h`).
 #[rustfmt::skip]
 const ARM: [&[&str]; 2] = [
@@ -126,14 +118,6 @@ impl CpuFeatures {
 
     pub(super) fn names(self, architecture: &str) -> impl Iterator<Item = &'static str> + use<> {
         named(architecture).filter(move |(bit, _)| self.is_set(*bit)).map(|(_, name)| name)
-    }
-
-    /// These features without the ones that a site may be unable to announce by the flags of `/proc/cpuinfo`.
-    pub(super) fn listed(self, architecture: &str) -> Self {
-        match architecture {
-            X86_64 => self.without(architecture, |name| X86_UNLISTED.contains(&name)),
-            _ => self.combined(Self::select(architecture, |_| true), |own, named| own & named),
-        }
     }
 
     /// The name of the first of these features that a program can depend on, and that a processor lacks. On arm64 all bits name

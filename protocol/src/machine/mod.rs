@@ -2,8 +2,6 @@
 //!
 //! The [`ProcessNeeds`] begin when the processes start, grow with each machine that they run on, and travel with each checkpoint.
 //! [`ProcessNeeds::check`] is the one test for bids, standbys, waking and restores, and [`Passage::of`] adds the way back.
-//!
-//! Invariant: a property that a site of an earlier release does not announce is derived from its flags, or not compared.
 
 mod baseline;
 mod features;
@@ -59,11 +57,9 @@ pub struct Machine {
     architecture: Text<16>,
     kernel: (u16, u16),
     criu: u32,
-    /// The cgroup version and the page size, which the first release does not announce.
+    /// The cgroup version and the page size; none before the site's announcement has arrived.
     host: Option<(u8, u32)>,
     traits: MachineTraits,
-    /// Whether the site announces no traits. Its release keeps no record of needs either.
-    is_earlier_release: bool,
 }
 
 impl Machine {
@@ -73,7 +69,8 @@ impl Machine {
         Self::new(platform, announced.get(), announced.get())
     }
 
-    /// As [`Self::of`], with the attributes decoded.
+    /// As [`Self::of`], with the attributes decoded. Absent traits are derived from the platform's flags, which is all that an old
+    /// checkpoint records.
     #[must_use]
     pub fn new(platform: &Platform, host: Option<RestoreHost>, traits: Option<MachineTraits>) -> Self {
         let Platform { architecture, cpu_features, kernel, criu } = platform;
@@ -93,7 +90,6 @@ impl Machine {
             criu: *criu,
             host: host.map(|host| (host.cgroup, host.page_size)),
             traits: traits.unwrap_or_else(derived),
-            is_earlier_release: traits.is_none(),
         }
     }
 
@@ -124,12 +120,6 @@ impl Machine {
     #[must_use]
     pub const fn kernel(&self) -> (u16, u16) {
         self.kernel
-    }
-
-    /// Whether its site announces no traits.
-    #[must_use]
-    pub const fn is_earlier_release(&self) -> bool {
-        self.is_earlier_release
     }
 
     /// What it has announced, or what its flags imply.
@@ -199,13 +189,12 @@ impl ProcessNeeds {
         }
     }
 
-    fn check_processor(&self, Machine { traits: has, is_earlier_release, .. }: &Machine) -> Result<(), Misfit> {
+    fn check_processor(&self, Machine { traits: has, .. }: &Machine) -> Result<(), Misfit> {
         let architecture = self.architecture.as_str();
         if self.supervised.is_some() && has.masking == Masking::Unsupported {
             return Err(Misfit::NoSupervisor);
         }
-        let needed = if *is_earlier_release { self.features.listed(architecture) } else { self.features };
-        if let Some(name) = needed.first_missing(architecture, has.features) {
+        if let Some(name) = self.features.first_missing(architecture, has.features) {
             return Err(Misfit::Feature(name));
         }
         if (1..self.address_bits).contains(&has.address_bits) {
@@ -235,7 +224,7 @@ impl ProcessNeeds {
     /// The needs of these processes once they have run on a machine.
     #[must_use]
     pub fn after(&self, machine: &Machine) -> Self {
-        let kernel = if machine.is_earlier_release { machine.kernel } else { self.kernel.min(machine.kernel) };
+        let kernel = self.kernel.min(machine.kernel);
         let there =
             Self { kernel, features: self.features, supervised: self.supervised, ..machine.needs().union(self) };
         let is_covered = self.supervised.is_some_and(|(_, exposure)| exposure != Exposure::Mixed);

@@ -9,7 +9,7 @@ use crate::bounded::List;
 
 const HOST: RestoreHost = RestoreHost { cgroup: 2, page_size: 4096, criu: 40_201 };
 
-/// The machines of `cpus.tsv`, as sites of an earlier release announce them.
+/// The machines of `cpus.tsv`, by their flags alone, and with an unpatched CRIU.
 fn listed() -> impl Iterator<Item = (&'static str, Machine)> {
     include_str!("cpus.tsv").lines().filter(|line| !line.starts_with('#')).map(|line| {
         let [name, architecture, flags] = line.split('\t').collect::<Vec<_>>()[..] else { panic!("{line}") };
@@ -22,18 +22,18 @@ fn listed() -> impl Iterator<Item = (&'static str, Machine)> {
     })
 }
 
-/// The machine as this release announces it, with Godwit's CRIU.
-fn upgraded(machine: Machine) -> Machine {
+/// The machine as a site announces it, with Godwit's CRIU.
+fn patched(machine: Machine) -> Machine {
     let traits = MachineTraits { address_bits: 47, turns_off_pointer_authentication: true, ..machine.traits };
-    Machine { traits, is_earlier_release: false, ..machine }
+    Machine { traits, ..machine }
 }
 
-fn earlier(name: &str) -> Machine {
+fn unpatched(name: &str) -> Machine {
     listed().find(|(its, _)| *its == name).unwrap().1
 }
 
 fn machine(name: &str) -> Machine {
-    upgraded(earlier(name))
+    patched(unpatched(name))
 }
 
 fn cause(source: &Machine, target: &Machine) -> String {
@@ -61,8 +61,7 @@ fn matrix(architecture: &str, announce: fn(Machine) -> Machine) -> Vec<String> {
 #[test]
 fn memory_moves_between_these_x86_machines() {
     let expected = ["N100: Core12", "8500T: >6500T", "Core12: N100", "IceVM: >1165G7 >SprVM >7840HS"];
-    assert_eq!(matrix(X86_64, upgraded), expected);
-    assert_eq!(matrix(X86_64, |machine| machine), expected, "by the flags of an earlier release");
+    assert_eq!(matrix(X86_64, patched), expected);
 }
 
 #[test]
@@ -74,10 +73,10 @@ fn memory_moves_between_these_arm_machines() {
         "Orin: >Grav3",
         "Grav2: Pi5 RK3588 >Orin >Grav3",
     ];
-    assert_eq!(matrix(AARCH64, upgraded), with_godwits_criu);
-    let with_an_earlier_one =
+    assert_eq!(matrix(AARCH64, patched), with_godwits_criu);
+    let with_an_unpatched_one =
         ["Pi4: >Pi5 >RK3588 >Grav2", "Pi5: RK3588 Grav2", "RK3588: Pi5 Grav2", "Orin: >Grav3", "Grav2: Pi5 RK3588"];
-    assert_eq!(matrix(AARCH64, |machine| machine), with_an_earlier_one);
+    assert_eq!(matrix(AARCH64, |machine| machine), with_an_unpatched_one);
 }
 
 #[test]
@@ -93,7 +92,7 @@ fn each_refusal_names_its_cause() {
         (machine("N100"), machine("Pi5"), "target has another architecture"),
         (machine("N100"), machine("6500T"), "target lacks the instruction set clwb"),
         (machine("5500U"), machine("7840HS"), "target has AVX-512 register state"),
-        (machine("Pi5"), earlier("Orin"), "target has pointer authentication"),
+        (machine("Pi5"), unpatched("Orin"), "target has pointer authentication"),
         (sve(32), sve(16), "target has SVE vectors of 16 bytes"),
         (machine("Pi5"), with("RK3588", |it| it.traits.address_bits = 39), "target has addresses of 39 bits"),
         (with("RK3588", |it| it.traits.address_bits = 39), machine("Pi5"), "no way back: source has addresses of 39"),
@@ -118,23 +117,11 @@ fn each_refusal_names_its_cause() {
 }
 
 #[test]
-fn a_generator_that_the_kernel_hides_does_not_part_equal_machines() {
-    for generator in ["rdrand", "rdseed"] {
-        let (probed, mut listed) = (machine("MilanVM"), earlier("MilanVM"));
-        listed.traits.features = listed.traits.features.without(X86_64, |name| name == generator);
-        assert_eq!([cause(&probed, &listed), cause(&listed, &probed)], ["", ""]);
-        assert_eq!(cause(&probed, &upgraded(listed)), format!("target lacks the instruction set {generator}"));
-    }
-}
-
-#[test]
 fn a_container_returns_to_the_kernel_and_the_criu_on_which_it_started() {
     let (first, newer) = (machine("N100"), Machine { kernel: (6, 12), criu: 40_209, ..machine("N100") });
     assert_eq!(cause(&first, &newer), "");
     assert_eq!(first.needs().after(&newer).check(&first), Ok(()));
     assert_eq!(cause(&newer, &first), "target runs Linux 6.1, and the container needs 6.12");
-    let without_records = Machine { is_earlier_release: true, ..newer };
-    assert_eq!(cause(&first, &without_records), "no way back: source runs Linux 6.1, and the container needs 6.12");
 }
 
 #[test]
@@ -155,7 +142,7 @@ fn supervising() -> Vec<(&'static str, Machine)> {
         let faults = |line: &str| line.starts_with(name) && line.contains(" cpuid_fault ");
         let has_faulting = include_str!("cpus.tsv").lines().any(faults);
         machine.traits.masking = if has_faulting { Masking::Faulting } else { Masking::NoFaulting };
-        (name, upgraded(machine))
+        (name, patched(machine))
     };
     listed().filter(|(_, machine)| machine.architecture() == X86_64).map(announce).collect()
 }
@@ -189,7 +176,7 @@ fn a_container_that_has_seen_a_real_processor_needs_it_and_keeps_its_supervisor(
     assert!(needs.after(&poor).after(&rich).is_masked());
     for exposed in [needs.after(&amd), needs.clone().exposed_to(&rich), needs.clone().union(&rich.needs())] {
         assert!(matches!(exposed.check(&poor), Err(Misfit::Feature(_))), "{exposed:?}");
-        assert_eq!(exposed.check(&earlier("1165G7")), Err(Misfit::NoSupervisor));
+        assert_eq!(exposed.check(&unpatched("1165G7")), Err(Misfit::NoSupervisor));
     }
     let mixed = poor.needs().union(&poor.needs_under(Baseline::v2()).unwrap());
     assert!(mixed.after(&rich).features.has(X86_64, "avx512f"), "a member without a baseline sees each host");
@@ -199,7 +186,7 @@ fn a_container_that_has_seen_a_real_processor_needs_it_and_keeps_its_supervisor(
 fn the_meshs_baseline_is_what_all_sites_that_can_take_it_have() {
     let [rich, amd] = ["1165G7", "7840HS"].map(supervising_machine);
     let (rich, amd) = (Machine { kernel: (6, 12), ..rich }, Machine { kernel: (6, 8), ..amd });
-    let shared = Baseline::shared_by(&rich, [&amd, &machine("Pi5"), &earlier("6500T")]);
+    let shared = Baseline::shared_by(&rich, [&amd, &machine("Pi5"), &unpatched("6500T")]);
     let has = |name| shared.flags().any(|flag| flag == name);
     assert!(has("sha_ni") && !has("movdiri") && !has("sse4a") && !has("avx512f"), "{shared:?}");
     assert_eq!((shared.kernel(), shared.name()), ((6, 8), "mesh"));

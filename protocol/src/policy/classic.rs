@@ -1,4 +1,4 @@
-//! The policy `classic`: the score of the first release, by which every mesh under rules 1 places.
+//! The policy `classic`: a fixed score, which the replay of blocks under rules 1 needs too.
 //!
 //! In order of weight: a client's predicted site, the bidder's signal at a moving client, the operator's preference, the same
 //! network, the lowest load. Each part outweighs all parts after it. Site classes and GPU load are ignored.

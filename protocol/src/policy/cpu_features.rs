@@ -2,8 +2,6 @@
 //!
 //! On x86, `/proc/cpuinfo` also lists kernel-only features and synthetic flags (`hypervisor`, `invpcid_single`),
 //! so two equal machines differ by their kernels. Only instruction sets that a user program can depend on count.
-//!
-//! Invariant: a site announces all of its flags, because the first release asks for all of them.
 
 /// Families of x86 instruction sets, by the start of their flags.
 const X86_FAMILIES: [&str; 12] =

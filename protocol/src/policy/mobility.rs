@@ -20,7 +20,7 @@ pub const DISPLACED: &str = "an operator, a drain or an overload takes precedenc
 /// How a site's containers follow their clients.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Mobility {
-    /// Only after a report of a weak signal, as in the first release.
+    /// Only after a report of a weak signal.
     #[default]
     Reactive,
     /// Also ahead of time, and to the site that a client attaches to. Under rules 1 this is [`Mobility::Reactive`].

@@ -45,7 +45,7 @@ pub enum Policy {
     Deadline,
     /// The site with the best expected availability.
     Reliable,
-    /// The rule of the first release, and of every mesh under rules 1.
+    /// A fixed score, by which the ledger also replays blocks of rules 1.
     Classic,
 }
 

@@ -1,4 +1,4 @@
-//! `Tagged`: a container or handoff record of the first release, with attributes.
+//! `Tagged`: a container or handoff record with attributes.
 
 use serde::{Deserialize, Deserializer, Serialize};
 

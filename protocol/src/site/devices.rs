@@ -160,7 +160,7 @@ impl Site {
         let (offer, described) = (&open.body, self.offer_attributes(&open.id).get::<OfferedDevices>());
         let files = self.offered_files(open);
         let has_memory = files.is_none() && self.is_stateful(&offer.container);
-        // An earlier release does not say whether the container holds its GPUs.
+        // A source that reports no devices does not say whether the container holds its GPUs.
         if has_memory && described.is_none() && offer.gpu > 0 && !self.config.gpu_state {
             return Err(Reason::GpuState);
         }

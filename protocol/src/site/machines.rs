@@ -1,7 +1,7 @@
 //! Compares what containers need with the [machines](crate::machine) of sites: as the source of an offer, as a bidder, and for
 //! operators.
 //!
-//! A bidder of an earlier release compares less, so the source checks each winner again before it serves it.
+//! The source checks each winner again before it serves it, because only the source knows the runners-up and the operator's terms.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -54,7 +54,7 @@ impl OfferedNeeds {
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Machines {
-    /// None if the host has set none: the site then behaves like an earlier release.
+    /// None if the host has set none, as in the simulator. The platform's flags then stand in.
     pub(super) traits: Option<MachineTraits>,
     /// The operator's setting `one_way_moves`.
     allows_one_way: bool,
@@ -87,7 +87,7 @@ impl Site {
             return Some(self.own_machine());
         }
         let (platform, announced) = (&self.peers.get(site)?.capacity.platform, self.last_announced(site));
-        // A summary lists no flags. A far site of an earlier release is taken to have those of this one, and declines otherwise.
+        // A summary lists no flags. A far site without traits is taken to have those of this one, and declines otherwise.
         if self.neighbours.is_some() && platform.cpu_features.is_empty() && !announced.has::<MachineTraits>() {
             let cpu_features = self.config.platform.cpu_features.clone();
             return Some(Machine::of(&Platform { cpu_features, ..platform.clone() }, announced));
@@ -115,7 +115,7 @@ impl Site {
         self.group_members(leader).filter_map(of).reduce(|all, one| all.union(&one)).unwrap_or_else(|| here.needs())
     }
 
-    /// A local container's needs in the form of the first release, by which the sites of earlier releases bid.
+    /// A local container's needs in the form that the body of an offer has.
     pub(super) fn needs(&self, container: &ContainerId) -> Option<Needs> {
         let (processes, Platform { architecture, cpu_features, .. }) =
             (self.process_needs(container), &self.config.platform);
@@ -250,7 +250,9 @@ impl Site {
         let objection = |(index, effect): (usize, &Effect)| match effect {
             Effect::Do(handoff::Task { action: Action::Serve { target }, .. }) => {
                 let misfit = || self.objection(open, target).filter(|_| self.carries_processes(open));
-                Some((index, *target, self.named_only_for(open, target).map(|why| why.to_string()).or_else(misfit)?))
+                let too_old = self.is_too_old(target).then(|| "it runs a release before 0.4.0".to_string());
+                let unnamed = || self.named_only_for(open, target).map(|why| why.to_string());
+                Some((index, *target, too_old.or_else(unnamed).or_else(misfit)?))
             }
             _ => None,
         };

@@ -1,7 +1,6 @@
 //! A site's view of versions and attributes: the rules in force, its peers' announcements, and the attributes of offers.
 //!
-//! Invariant: under rules 1 a site appends no record with attributes, because the first release could not decode it.
-//! Sites then compare their hosts by their announcements.
+//! Invariant: a site whose release [is too old](Software::is_too_old) gets no container from this one.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -54,7 +53,7 @@ pub(super) struct Versions {
     trials: BTreeSet<ContainerId>,
     /// The protected containers; of a group its leader.
     pub(super) protected: BTreeSet<ContainerId>,
-    /// This site's capabilities. If the host has set none, the site behaves like the first release.
+    /// This site's capabilities. If the host has set none, the site announces nothing.
     own: Option<Capabilities>,
     coverage: Option<Coverage>,
     /// The attributes that the host adds to announcements.
@@ -206,7 +205,7 @@ impl Site {
         own.or_else(|| Some(&self.versions.peers.get(site)?.0.attributes)).unwrap_or(Attributes::NONE)
     }
 
-    /// The attributes that a member has announced lately. None for a site that is silent or runs the first release.
+    /// The attributes that a member has announced lately. None for a site that is silent.
     #[must_use]
     pub fn announced(&self, now: Time, site: &SiteId) -> Option<Attributes> {
         if *site == self.config.me {
@@ -226,6 +225,11 @@ impl Site {
     pub fn is_ready_for(&self, now: Time, site: &SiteId, rules: u16) -> bool {
         let software = self.announced(now, site).and_then(|attributes| attributes.get::<Software>());
         software.map_or(FIRST_RULES, |software| software.newest_rules) >= rules
+    }
+
+    /// Whether a member has last announced a release that gets no containers.
+    pub(super) fn is_too_old(&self, site: &SiteId) -> bool {
+        self.last_announced(site).get::<Software>().is_some_and(|its| its.is_too_old())
     }
 
     pub(super) fn learn_announcement(&mut self, now: Time, announcement: Verified<Announcement>) {
@@ -375,6 +379,7 @@ impl Site {
     fn rules_out(&self, now: Time, site: &SiteId, container: &ContainerId) -> bool {
         let is_pod = self.container_attributes(container).has::<PodHome>();
         !self.is_ready_for(now, site, self.versions.ledger.rules)
+            || self.is_too_old(site)
             || !self.may_have(container)(site)
             || self.announced(now, site).is_some_and(|to| {
                 to.has::<ClusterNode>() != is_pod || check_handoff(&self.handoff_attributes(), &to, false).is_err()

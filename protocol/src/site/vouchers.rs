@@ -52,7 +52,7 @@ impl Site {
         effects
     }
 
-    /// Forgets a voucher that no others follow. A client of an earlier release sends a report without signals when it hears no cell.
+    /// Forgets a voucher that no others follow. A client that signs no vouchers sends a report without signals when it hears no cell.
     pub(super) fn age_voucher(&mut self, full: &Signed<Report>) {
         let Some((voucher, unvouched)) = self.vouchers.get_mut(&full.author) else { return };
         *unvouched += u8::from(full.body.at.since(voucher.body.at) > FRESH);
@@ -67,7 +67,7 @@ impl Site {
         voucher.map(|voucher| self.relay(self.followers(client), &voucher)).unwrap_or_default()
     }
 
-    /// The fresh report that an offer may embed. A client of an earlier release signs no vouchers.
+    /// The fresh report that an offer may embed. It is the client's voucher, if there is one.
     pub(super) fn evidence(&self, now: Time, client: &ClientId) -> Option<Signed<Report>> {
         let report = self
             .vouchers

@@ -37,8 +37,7 @@ impl DirectRoutes {
     }
 
     /// Probes a site that has just been heard at a neighbouring address. Returns its next hop, or none before the first result.
-    /// A site of an earlier release `answers` no probe, and gets the direct route. Its release may be unknown until then.
-    pub(super) fn heard(&mut self, site: SiteId, address: Ipv4Addr, answers: bool) -> Option<NextHop> {
+    pub(super) fn heard(&mut self, site: SiteId, address: Ipv4Addr) -> Option<NextHop> {
         let Some(probes) = self.probes.clone() else { return Some(NextHop::Tunnel) };
         let new = || Neighbour { address, has_passed: None, probe: None };
         let neighbour = self.neighbours.entry(site).or_insert_with(new);
@@ -47,7 +46,7 @@ impl DirectRoutes {
         }
         let probe = async move { probes.passes(address).await };
         neighbour.probe.get_or_insert_with(|| AbortOnDropHandle::new(tokio::spawn(probe)));
-        neighbour.has_passed.map(|has_passed| hop(address, has_passed || !answers))
+        neighbour.has_passed.map(|has_passed| hop(address, has_passed))
     }
 
     pub(super) fn ignore(&self, address: Ipv4Addr, is_ignored: bool) {
@@ -59,11 +58,11 @@ impl DirectRoutes {
     }
 
     /// The next hops that the probes which have ended decide.
-    pub(super) fn results(&mut self, answers: impl Fn(&SiteId) -> bool) -> Vec<(SiteId, NextHop)> {
+    pub(super) fn results(&mut self) -> Vec<(SiteId, NextHop)> {
         let result = |(site, neighbour): (&SiteId, &mut Neighbour)| {
             let has_passed = neighbour.probe.take_if(|probe| probe.is_finished())?.now_or_never()?.ok()?;
             let is_first = neighbour.has_passed.replace(has_passed).is_none();
-            (has_passed || is_first).then(|| (*site, hop(neighbour.address, has_passed || !answers(site))))
+            (has_passed || is_first).then(|| (*site, hop(neighbour.address, has_passed)))
         };
         self.neighbours.iter_mut().filter_map(result).collect()
     }

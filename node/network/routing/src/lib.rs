@@ -109,10 +109,10 @@ impl Routes {
     }
 
     /// Probes a site that has just been heard, and returns its next hop unless the probe is the first. `is_reached` says whether it
-    /// is connected from its announced address, and `answers` whether its release answers probes.
-    pub fn probe(&mut self, site: SiteId, address: Address, is_reached: bool, answers: bool) -> Option<NextHop> {
+    /// is connected from its announced address.
+    pub fn probe(&mut self, site: SiteId, address: Address, is_reached: bool) -> Option<NextHop> {
         if is_reached && self.networks.holds(address.0) {
-            return self.direct.heard(site, address.0, answers);
+            return self.direct.heard(site, address.0);
         }
         self.direct.forget(&site);
         Some(NextHop::Tunnel)
@@ -124,8 +124,8 @@ impl Routes {
     }
 
     /// The next hops that probes have decided since the last call.
-    pub fn probed(&mut self, answers: impl Fn(&SiteId) -> bool) -> Vec<(SiteId, NextHop)> {
-        self.direct.results(answers)
+    pub fn probed(&mut self) -> Vec<(SiteId, NextHop)> {
+        self.direct.results()
     }
 
     /// Sets a site's next hop. A container that `is_awaited` here keeps its route, which may be holding its packets for the restore.

@@ -202,14 +202,14 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
     // Build the features that keep state on the event loop.
     let (tasks, finished, advances) = start_tasks(&context, server)?;
     let tenants = Tenants::start(range, context.ledger.clone(), context.unsettled())?;
-    let (calls, (remote, executions)) = (Calls::new(), Remote::serve(Arc::clone(&context)));
+    let publisher = Publisher::new(ledger.archive(), ledger.committed().clone());
+    let (calls, (remote, executions)) = (Calls::new(), Remote::serve(Arc::clone(&context), publisher.subscribe()));
     let stays_stopped = lifecycle::stays_stopped(calls.lifecycle());
     let (failover, machine) =
         FailoverHost::start(Arc::clone(&context), calls.failover(), tasks.image_transfers(), stays_stopped, exemptions);
     let protector = Arc::clone(&failover.protector);
     let lifecycle =
         Lifecycle::new(Arc::clone(&context), calls.lifecycle(), Arc::clone(&protector), Arc::clone(&remote));
-    let publisher = Publisher::new(ledger.archive(), ledger.committed().clone());
     let published = publisher.subscribe();
     runtime.baselines.set_site(
         context.config.baseline,
@@ -244,7 +244,7 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
     let images = Arc::new(images.context("empty the directory for uploads")?);
     let (snapshots, validator) = (publisher.subscribe(), Validator(calls.core()));
     let governance = Governance::start(Arc::clone(&context), snapshots.clone(), validator.clone())?;
-    let reads = start_reads(&core, &publisher, &remote, &governance, &warm, listeners.url());
+    let reads = start_reads(&core, &publisher, &remote, &governance, &warm, &access.gateway, listeners.url());
     let services =
         Services::start(Arc::clone(&context), calls.core(), Arc::clone(&remote), lifecycle.clone(), snapshots).await?;
     let commands = Arc::new(Commands {
@@ -479,6 +479,7 @@ fn start_reads(
     remote: &Arc<Remote>,
     governance: &Arc<Governance>,
     warm: &WarmStore,
+    gateway: &godwit_access::gateway::Gateway,
     url: Option<&str>,
 ) -> Reads {
     let context = &core.context;
@@ -489,6 +490,7 @@ fn start_reads(
         governance: Arc::clone(governance),
         warm: warm.clone(),
         states: core.states.clone(),
+        gateway: gateway.clone(),
         lan_names: LanNames::start(context, &publisher.subscribe(), &core.states),
         names: NameService::start(
             context.range,

@@ -14,6 +14,7 @@ use godwit_project::terminal::output::Out;
 use godwit_project::terminal::output::layout::{Layout, NarrowColumns};
 use godwit_project::terminal::output::table::{bytes, cores, or_dash, short, shown, span};
 use godwit_protocol::Time;
+use godwit_protocol::version::RELEASE_5_RULES;
 use reqwest::Method;
 
 use crate::cli::container_text::{done, state, warn_if_excluded};
@@ -277,15 +278,13 @@ pub async fn remove(api: &ApiClient, args: &RmArgs, out: Out) -> Result<(), CliE
     failures.finish()
 }
 
-/// Refuses to remove a container at a site of 0.4.0 or earlier, which keeps volumes without a name only for a project.
+/// Refuses to remove a container at a site of 0.4.0, which keeps volumes without a name only for a project.
 async fn check_volumes_stay(api: &ApiClient, containers: &[ContainerView]) -> Result<(), CliError> {
-    /// The newest rules of the first release that keeps them.
-    const KEEPING_RULES: u16 = 6;
     for one in containers.iter().filter(|one| !one.local && one.project.is_none()) {
         // A tenant's user may not list the sites.
         let sites: Vec<SiteView> = api.get(&["v1", "sites"], &[]).await.unwrap_or_default();
         let owner = sites.into_iter().find(|site| site.site == one.owner).and_then(|site| site.announced);
-        if let Some(old) = owner.filter(|owner| owner.newest_rules < KEEPING_RULES) {
+        if let Some(old) = owner.filter(|owner| owner.newest_rules < RELEASE_5_RULES) {
             return Err(CliError::Input {
                 what: format!("the container `{}`", one.name),
                 reason: format!(

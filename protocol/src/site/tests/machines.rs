@@ -33,7 +33,7 @@ pub(super) fn owner(kernel: (u16, u16), traits: MachineTraits, allows_one_way: b
 }
 
 impl Bench {
-    /// Hears a site with this kernel. Without traits it is of an earlier release.
+    /// Hears a site with this kernel.
     pub(super) fn hears_machine(&mut self, n: u8, kernel: (u16, u16), traits: Option<MachineTraits>) {
         self.later(1).hears_platform(n, 1, Platform { kernel, ..config().platform });
         let attributes =
@@ -111,7 +111,6 @@ fn only_an_operator_or_a_setting_sends_a_container_one_way() {
     }
 }
 
-/// A site of an earlier release bids although the container would need its kernel afterwards.
 #[test]
 fn a_source_passes_over_a_one_way_winner() {
     let preferred = OfferReason::Manual { prefer: Some(site(1)) };
@@ -123,7 +122,7 @@ fn a_source_passes_over_a_one_way_winner() {
         (preferred, &[1, 2], true),
     ] {
         let mut source = owner((6, 1), traits(&[]), false);
-        source.hears_machine(1, (6, 12), None);
+        source.hears_machine(1, (6, 12), Some(traits(&["aes"])));
         source.hears_machine(2, (6, 12), Some(traits(&[])));
         assert_eq!(source.serves(why.clone(), ranking), is_served, "{why:?} {ranking:?}");
     }

@@ -80,7 +80,7 @@ impl Mesh {
             let platform = Platform { architecture: Text::clipped(spec.architecture), ..config().platform };
             let config =
                 Config { me: *me, network: Text::clipped(spec.network), platform, gpu_state: true, ..config() };
-            let software = Software { version: Text::default(), newest_rules: rules.max(2) };
+            let software = Software { version: Text::default(), newest_rules: crate::version::NEWEST_RULES };
             let host = RestoreHost { cgroup: 2, page_size: 4096, criu: 31_700 };
             let mut site = Site::new(config, 0)
                 .with_capabilities(Capabilities { software, streams: Streams::default(), host })

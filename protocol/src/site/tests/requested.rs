@@ -56,7 +56,7 @@ fn under_classic_an_offer_names_the_preferred_site_although_it_seems_full() {
     assert_eq!((offers(&effects)[0].named.len(), offers(&effects)[0].named[0]), (5, site(5)));
 }
 
-/// A site of an earlier release does not know the attribute, and bids.
+/// A site that ignores the attribute can bid and win.
 #[test]
 fn the_source_serves_no_other_winner_also_after_a_restart() {
     let mut bench = offering_to_site_2();

@@ -4,15 +4,18 @@ use alloc::string::{String, ToString};
 
 use super::*;
 use crate::attributes::Attribute;
+use crate::handoff::Action;
 use crate::policy::facts::{Omission, Omissions};
 use crate::record::amendment::MeshChange;
-use crate::version::{Capabilities, RestoreHost, SiteStatus, Software, StreamVersions, Streams};
+use crate::version::{
+    Capabilities, NEWEST_RULES, OLDEST_PEER_RULES, RestoreHost, SiteStatus, Software, StreamVersions, Streams,
+};
 
 pub(super) const HOST: RestoreHost = RestoreHost { cgroup: 2, page_size: 4096, criu: 31_700 };
 
 pub(super) fn capabilities(host: RestoreHost, oldest: u16, newest: u16) -> Capabilities {
     let pull = StreamVersions { name: Text::clipped("pull"), oldest, newest, handoff: true };
-    let software = Software { version: Text::clipped("0.2.0"), newest_rules: 2 };
+    let software = Software { version: Text::clipped("0.5.0"), newest_rules: NEWEST_RULES };
     Capabilities { software, streams: Streams(List::first([pull])), host }
 }
 
@@ -135,6 +138,34 @@ fn a_source_does_not_name_sites_that_cannot_restore_its_container() {
     let effects = bench.on(Input::Operator(OperatorCommand::Migrate { container: id(1), prefer: None }));
     let named = &offers(&effects)[0].named;
     assert!(named.len() == 4 && !named.contains(&site(2)), "{named:?}");
+}
+
+#[test]
+fn a_site_of_a_release_before_0_4_0_is_neither_named_nor_served_and_its_offers_are_declined() {
+    for (newest_rules, takes_part) in [(OLDEST_PEER_RULES - 1, false), (OLDEST_PEER_RULES, true)] {
+        let mut other = capabilities(HOST, 1, 1);
+        other.software.newest_rules = newest_rules;
+        let mut source = Bench::owning(4, &[1]).capable(OLDEST_PEER_RULES);
+        source.loaded(1, &[1]);
+        for (n, release) in [(1, &other), (2, &capabilities(HOST, 1, 1))] {
+            source.hears(n, 1);
+            source.hears_announcement(n, release);
+        }
+        let effects = source.on(Input::Operator(OperatorCommand::Migrate { container: id(1), prefer: None }));
+        let offer = offers(&effects)[0].clone();
+        assert_eq!([1, 2].map(|n| offer.named.contains(&site(n))), [takes_part, true]);
+
+        source.opens(7, ME, offer);
+        let award = Award { ranking: [1, 2].map(|n| Ranked { site: site(n), score: 1 }).into_iter().collect() };
+        let is_serve =
+            |effect: &Effect| matches!(effect, Effect::Do(task) if matches!(task.action, Action::Serve { .. }));
+        assert_eq!(source.sees(Event::Awarded { offer: offer_id(7), award }).iter().any(is_serve), takes_part);
+
+        let mut bidder = Bench::of(3).capable(OLDEST_PEER_RULES);
+        bidder.hears_announcement(1, &other);
+        let refusal = refusal(bidder.opens(7, 1, foreign(7, 1, &[ME])));
+        assert_eq!(refusal.map(|text| text.contains("before 0.4.0")), (!takes_part).then_some(true));
+    }
 }
 
 #[test]

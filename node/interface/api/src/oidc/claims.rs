@@ -12,7 +12,7 @@ use crate::view::{OidcSettings, Rights};
 const NAME_MAX: usize = 100;
 
 /// The claim of a grant by which the operator takes an `email` that lacks `email_verified`. It is no field of the settings,
-/// because a site of 0.3.0 has no provider at all while they have a field that it does not know.
+/// because a site has no provider at all while they have a field that it does not know.
 const TRUSTED_EMAIL: &str = "trusted_email";
 
 /// The claims of an ID token, of the userinfo endpoint, or of both.

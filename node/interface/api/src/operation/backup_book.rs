@@ -43,7 +43,7 @@ pub struct StoreCheck {
     pub failure: Option<String>,
 }
 
-/// The results of one container's backups. A site of 0.3.0 passes on only the first four fields, and that copy loses a merge.
+/// The results of one container's backups. A stored one may have only the first four fields, and then loses a merge.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct BackupRecord {
     /// The time of this record, by which the later one wins.

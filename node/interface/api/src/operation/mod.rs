@@ -98,7 +98,7 @@ pub enum Operation {
         /// Whether to begin or to end the drain.
         on: bool,
     },
-    /// As [`Self::Drain`], with a deadline, which an earlier release would ignore as a field.
+    /// As [`Self::Drain`], with a deadline.
     DrainBy(super::view::DrainDeadline),
     /// Send the report of the site's drain.
     DrainReport,
@@ -198,7 +198,7 @@ pub enum Operation {
     /// Take over stores and results of backups, and then try to open the store with this name. The addressee checks that both
     /// sites command for one operator.
     ShareBackups(BackupBook, Option<String>),
-    /// Offer the container to one site alone. It is no field of [`Self::Migrate`], which an earlier release would ignore.
+    /// Offer the container to one site alone.
     MigrateTo {
         /// The only target.
         site: SiteId,

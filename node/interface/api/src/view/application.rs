@@ -67,7 +67,7 @@ pub struct ObstacleView {
 pub struct SpecView {
     /// Its host name.
     pub hostname: String,
-    /// Whether it is on the network that all operators share; null if its site runs an earlier release.
+    /// Whether it is on the network that all operators share.
     #[serde(default)]
     pub shared_network: Option<bool>,
     /// Its published ports; `options.network.port_addresses` limits them to addresses.

@@ -81,7 +81,7 @@ pub struct EndingView {
     pub failures: u32,
     /// The exit code of that run: 128 + N after signal N.
     pub exit_code: Option<i64>,
-    /// When its site noticed, in ms since the Unix epoch; null if that site runs an earlier release.
+    /// When its site noticed, in ms since the Unix epoch; null if that site has not reported it.
     #[schema(value_type = Option<u64>)]
     pub at_ms: Option<Time>,
     /// Free text that follows the container's name.

@@ -21,6 +21,9 @@ pub struct StatusView {
     pub role: Option<Role>,
     /// The program's version.
     pub version: String,
+    /// The newest rules that the program supports. A site of 0.4.0 leaves this out.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub newest_rules: Option<u16>,
     /// Time since the site started.
     #[schema(value_type = u64)]
     pub uptime_ms: Millis,
@@ -161,7 +164,7 @@ pub struct SiteView {
     pub height: Option<u64>,
     /// The member's last gossiped capacity; null without gossip.
     pub capacity: Option<CapacityView>,
-    /// Its versions and host; absent if it is silent or too old to announce them.
+    /// Its versions and host; absent if it is silent.
     #[serde(default)]
     pub announced: Option<AnnouncedView>,
     /// Its inputs to placement; null if it has announced none.

@@ -34,7 +34,7 @@ impl SiteDefaults {
         Ok(Self {
             has_fixed_limits: !status.default_limits.none,
             has_rules_3: status.rules >= RECOVERY_RULES,
-            is_release_5: status.version.split('.').map(|part| part.parse::<u32>().unwrap_or(0)).ge([0, 5]),
+            is_release_5: status.newest_rules >= Some(godwit_protocol::version::RELEASE_5_RULES),
             has_networks: status.rules >= NETWORK_RULES,
             has_name_servers: status.rules >= DNS_RULES,
             limits_note: Once::new(),

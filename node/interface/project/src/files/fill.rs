@@ -5,10 +5,10 @@ use std::io::{BufRead, Write};
 use std::sync::Arc;
 
 use godwit_api::view::{Deploy, FileAction, SiteView, VolumeList, VolumeView};
-use godwit_containers::copy::WHOLE_COPY_RULES;
 use godwit_containers::copy::fill::{FillPlan, Manifest, RawPath, first_plan, read_line, write_line};
 use godwit_protocol::SiteId;
 use godwit_protocol::bounded::Text;
+use godwit_protocol::version::RELEASE_5_RULES;
 
 use super::remote::{RemoteFiles, note_skipped};
 use crate::client::{ApiClient, volumes};
@@ -185,7 +185,7 @@ impl ScannedPath {
             Some(found) => found.site,
             None => api.post(&["v1", "deployments", "site"], wanted).await?,
         };
-        let is_old = |one: &SiteView| one.announced.as_ref().is_some_and(|its| its.newest_rules < WHOLE_COPY_RULES);
+        let is_old = |one: &SiteView| one.announced.as_ref().is_some_and(|its| its.newest_rules < RELEASE_5_RULES);
         let sites: Vec<SiteView> = api.get(&["v1", "sites"], &[]).await?;
         let Some(old) = sites.iter().find(|one| one.site == site && is_old(one)) else { return Ok(()) };
         let entry = self.listed(std::slice::from_ref(entry));

@@ -15,6 +15,3 @@ pub mod volume;
 mod xattrs;
 
 pub use tree::{Budget, FileRoot, FileTree};
-
-/// The rules that came with the first release which sets extended attributes, FIFOs and exact times.
-pub const WHOLE_COPY_RULES: u16 = 6;

@@ -19,11 +19,12 @@ use godwit_config::storage::layout::ENGINE;
 use godwit_containers::ErrorKind;
 use godwit_containers::containers::{DiskOps, kept_volumes_dir};
 use godwit_containers::copy::volume::StagedVolume;
-use godwit_containers::copy::{Budget, FileRoot, WHOLE_COPY_RULES, archive, fill, lineage};
+use godwit_containers::copy::{Budget, FileRoot, archive, fill, lineage};
 use godwit_options::clock::now;
 use godwit_options::{is_path_volume, is_unnamed_of, is_volume_name};
 use godwit_protocol::ContainerId;
 use godwit_protocol::operator::Home;
+use godwit_protocol::version::RELEASE_5_RULES;
 use nix::sys::statfs::{TMPFS_MAGIC, fstatfs};
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
@@ -131,7 +132,7 @@ impl Commands {
         let Some(site) = site.filter(|site| *site != self.context.me && !self.context.net.is_silent(site)) else {
             return Ok(());
         };
-        if self.event_loop.core(move |core| core.site.is_ready_for(now(), &site, WHOLE_COPY_RULES)).await? {
+        if self.event_loop.core(move |core| core.site.is_ready_for(now(), &site, RELEASE_5_RULES)).await? {
             return Ok(());
         }
         let name = self.context.name_of(&site);

@@ -18,11 +18,6 @@ use tracing::{debug, warn};
 use super::{Host, early};
 use crate::loop_core::Step;
 
-/// Whether a peer's release answers the probes of direct routes. The same release began to announce its machine.
-fn answers_probes(own: &site::Site, peer: &SiteId) -> bool {
-    own.machine_of(peer).is_some_and(|machine| !machine.is_earlier_release())
-}
-
 impl Host {
     pub(super) fn handle_net_event(&mut self, event: NetEvent) {
         match event {
@@ -84,14 +79,13 @@ impl Host {
 
     /// Takes a site's address for the routes, and its height for the replica.
     pub(super) fn follow_capacity(&mut self, site: SiteId, &Capacity { address, height, .. }: &Capacity) {
-        let (is_reached, answers) =
-            (self.context.net.is_reached_at(&site, address.0), answers_probes(&self.core.site, &site));
+        let is_reached = self.context.net.is_reached_at(&site, address.0);
         let state = self.core.ledger.committed();
         let needs_tunnel = !self.context.shares_operator_with(state, &site);
         if is_reached {
             self.core.routes.require_tunnel(address, needs_tunnel);
         }
-        if let Some(way) = self.core.routes.probe(site, address, is_reached && !needs_tunnel, answers) {
+        if let Some(way) = self.core.routes.probe(site, address, is_reached && !needs_tunnel) {
             self.route_to(site, way);
         }
         let state = self.core.ledger.committed();
@@ -102,7 +96,7 @@ impl Host {
 
     /// Sets the routes that probes have decided.
     pub(super) fn follow_route_probes(&mut self) {
-        for (site, way) in self.core.routes.probed(|site| answers_probes(&self.core.site, site)) {
+        for (site, way) in self.core.routes.probed() {
             self.route_to(site, way);
         }
     }

@@ -12,7 +12,7 @@ use godwit_protocol::handoff::files::FileMove;
 use godwit_protocol::handoff::{Action, Task};
 use godwit_protocol::record::offer::OfferReason;
 use godwit_protocol::returns::Returning;
-use godwit_protocol::version::{FILE_RULES, Software, Streams};
+use godwit_protocol::version::{FILE_RULES, RELEASE_5_RULES, Software, Streams};
 use godwit_protocol::{ContainerId, Millis, SiteId};
 
 use crate::handoff::{Arrival, Guard, Incoming, Order, Preparation, Sending, Step, image_transfer, terms};
@@ -107,9 +107,6 @@ fn changes_architecture(core: &LoopCore, task: &Task, target: &SiteId) -> bool {
         .is_some_and(|(offer, its)| offer.body.needs.architecture.as_str() != its)
 }
 
-/// The newest rules of the first release in which a stateless container moves with all its volumes.
-const UNNAMED_VOLUME_RULES: u16 = 6;
-
 /// The plan of a move of files to this target; none for another handoff.
 fn file_plan(core: &LoopCore, task: &Task, target: &SiteId) -> Option<FilePlan> {
     let state = core.ledger.committed();
@@ -124,7 +121,7 @@ fn file_plan(core: &LoopCore, task: &Task, target: &SiteId) -> Option<FilePlan> 
         sleep,
         is_stopped: files.is_stopped,
         has_layer: is_stateful(core, task) && !drops_layer,
-        has_unnamed_volumes: others_rules >= UNNAMED_VOLUME_RULES,
+        has_unnamed_volumes: others_rules >= RELEASE_5_RULES,
     })
 }
 

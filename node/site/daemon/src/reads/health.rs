@@ -301,6 +301,7 @@ impl Snapshot {
             .chain(self.judge_agreements(&parts.context))
             .chain(self.judge_followers(&parts.context))
             .chain(absent)
+            .chain(self.judge_releases(&parts.gateway.client_rules()))
             .chain(self.abstention_notes())
             .chain(self.judge_ephemeral_sites(is_away))
             .chain(godwit_space::health_note(&parts.context.config.data_dir))
@@ -358,7 +359,7 @@ impl Snapshot {
             && !self.frozen.contains(id)
     }
 
-    /// Whether a validator withholds its votes. A site of release 0.4.0 or earlier does not announce that.
+    /// Whether a validator withholds its votes. A site of 0.4.0 does not announce that.
     fn is_abstaining(&self, site: &SiteId) -> bool {
         if *site == self.me {
             return self.abstains || self.standing.pledged.is_some();

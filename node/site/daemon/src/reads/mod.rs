@@ -16,6 +16,7 @@ mod health;
 mod jobs;
 mod ledger;
 mod overview;
+mod releases;
 mod search;
 mod standing;
 #[cfg(test)]
@@ -82,6 +83,7 @@ pub(super) struct Parts {
     pub governance: Arc<Governance>,
     pub warm: WarmStore,
     pub states: States,
+    pub gateway: godwit_access::gateway::Gateway,
     pub names: NameService,
     pub lan_names: super::entry::lan_names::LanNames,
 }
@@ -174,6 +176,7 @@ impl Parts {
             name: member.map(|member| member.name.to_string()).unwrap_or_default(),
             role: member.map(|member| member.role),
             version: env!("CARGO_PKG_VERSION").to_owned(),
+            newest_rules: Some(godwit_protocol::version::NEWEST_RULES),
             uptime_ms: now().since(self.context.started),
             mesh: state.mesh(),
             mesh_name: state.founding().name.to_string(),

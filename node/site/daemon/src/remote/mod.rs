@@ -35,6 +35,7 @@ use wire::Frame;
 use super::admission::Principal;
 use super::context::SiteContext;
 use super::problem::{stopping, unknown};
+use super::snapshot::Snapshots;
 
 /// The capacity of a command's channels of frames and inputs.
 pub(super) const QUEUE_MAX: usize = 16;
@@ -51,6 +52,7 @@ const CATCH_UP: Duration = Duration::from_secs(3);
 /// Sends commands to their targets, and receives those of other sites.
 pub(super) struct Remote {
     context: Arc<SiteContext>,
+    snapshots: Snapshots,
     executions: mpsc::UnboundedSender<Execution>,
 }
 
@@ -91,9 +93,9 @@ impl Session {
 impl Remote {
     /// Begins to accept other sites' commands, and returns the queue of all commands for this site. Open streams and API
     /// connections bound its length. To be called once for an endpoint.
-    pub fn serve(context: Arc<SiteContext>) -> (Arc<Self>, mpsc::UnboundedReceiver<Execution>) {
+    pub fn serve(context: Arc<SiteContext>, snapshots: Snapshots) -> (Arc<Self>, mpsc::UnboundedReceiver<Execution>) {
         let (executions, queue) = mpsc::unbounded_channel();
-        let this = Arc::new(Self { context, executions });
+        let this = Arc::new(Self { context, snapshots, executions });
         // The endpoint owns this closure, and `this` owns the endpoint.
         let weak = Arc::downgrade(&this);
         this.context.net.serve(Protocol::Command, move |sender, stream| {

@@ -62,6 +62,7 @@ impl Remote {
         if self.context.net.is_silent(&site) {
             return Err(unreachable(&name));
         }
+        self.snapshots.0.borrow().as_ref().map_or(Ok(()), |snapshot| snapshot.check_takes_commands(&site))?;
         let too_large = |_| ApiProblem::new(Kind::TooLarge, "the command is too large to be sent to another site");
         let actor = acting::current().filter(|_| rules >= USER_RULES);
         let operation = actor.map_or_else(|| json(operation), |actor| json(&(actor, operation)));
