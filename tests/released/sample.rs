@@ -60,6 +60,18 @@ impl Sample {
         Ok(value)
     }
 
+    /// A struct whose field `variant` holds a variant's index, as the sample of that variant with the same bytes.
+    pub fn as_variant(&self, variant: &str) -> Self {
+        let mut fields = self.value.as_object().cloned().unwrap_or_default();
+        fields.remove("variant");
+        Self {
+            name: self.name.clone(),
+            value: json!({ variant: fields }),
+            bytes: self.bytes.clone(),
+            signed: String::new(),
+        }
+    }
+
     pub fn binary<T: Serialize + DeserializeOwned>(&self) -> Result<()> {
         self.decoded::<T>().map(drop)
     }

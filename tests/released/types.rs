@@ -1,6 +1,7 @@
 //! The public types that have golden samples, by the names in `golden.jsonl`.
 
 use anyhow::{Result, bail};
+use godwit_access::message::Downlink;
 use godwit_ledger::light::{bundle, certified_record};
 use godwit_ledger::{block, genesis, pending, record, replica, state, store};
 use godwit_protocol::handoff::{direct, early, files, manifest, yield_};
@@ -92,7 +93,7 @@ pub fn check(sample: &Sample) -> Result<()> {
         "TrackRecord" => sample.binary::<track_record::TrackRecord>(),
         "Parameters" => sample.binary::<parameters::Parameters>(),
         "Uplink" => sample.binary::<godwit_access::message::Uplink>(),
-        "Downlink" => sample.binary::<godwit_access::message::Downlink>(),
+        "Downlink" => sample.binary::<Downlink>(),
         "state::StoredProfile" => sample.binary::<state::StoredProfile>(),
         "state::Enrollment" => sample.binary::<state::Enrollment>(),
         "state::OfferAttributes" => sample.binary::<state::OfferAttributes>(),
@@ -154,9 +155,9 @@ pub fn check(sample: &Sample) -> Result<()> {
         "JobSchedule" => sample.binary::<godwit_options::JobSchedule>(),
         "SleepAfter" => sample.binary::<godwit_options::SleepAfter>(),
         "join::Token" => sample.binary::<godwit_access::join::Token>(),
-        "StoppedContainers" => sample.binary::<godwit_access::message::StoppedContainers>(),
-        "MeshTime" => sample.binary::<godwit_access::message::MeshTime>(),
-        "ContainerNotices" => sample.binary::<godwit_access::message::ContainerNotices>(),
+        "StoppedContainers" => sample.as_variant("Stopped").binary::<Downlink>(),
+        "MeshTime" => sample.as_variant("MeshTime").binary::<Downlink>(),
+        "ContainerNotices" => sample.as_variant("Notices").binary::<Downlink>(),
         "sleep::Phase" => sample.json::<sleep::Phase>(),
         "PendingChanges" => sample.json::<pending::PendingChanges>(),
         "client::Event" => sample.json::<godwit_client::events::Event>(),

@@ -27,8 +27,8 @@ pub enum Uplink {
     Ping(u64),
 }
 
-/// A message from a site to a client.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// A message from a site to a client. A client drops a variant that it does not know.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Downlink {
     /// Confirms an [`Uplink::Attach`].
     Attached {
@@ -44,67 +44,31 @@ pub enum Downlink {
         /// Changes whenever the part of the site's directory does that concerns the client.
         version: u64,
     },
+    /// Precedes a [`Self::Pong`] while some of the client's containers do not run.
+    Stopped(StoppedContainers),
+    /// Precedes a [`Self::Pong`], and gives the mesh's time, by which the client dates its messages.
+    MeshTime {
+        /// The ping's value.
+        echo: u64,
+        /// The time at which the site answered.
+        time: Time,
+    },
+    /// Precedes a [`Self::Pong`] while some of the client's containers sleep or are about to move, and follows each change of that.
+    Notices(ContainerNotices),
 }
 
-/// Precedes a [`Downlink::Pong`] while some of the client's containers do not run. The ledger does not know that, so it has no
-/// proof.
-///
-/// It is encoded as a third variant of [`Downlink`] would be. A client of an earlier release cannot read it, and drops it.
+/// A client's containers that do not run. The ledger does not know that, so it has no proof.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoppedContainers {
-    variant: u8,
     /// The ping's value.
     pub echo: u64,
     /// As many as fit in a datagram.
     pub containers: List<ContainerId, 64>,
 }
 
-impl StoppedContainers {
-    const VARIANT: u8 = 2;
-
-    pub(crate) fn new(echo: u64, containers: Vec<ContainerId>) -> Self {
-        Self { variant: Self::VARIANT, echo, containers: List::first(containers) }
-    }
-
-    /// Whether it was sent as this message, and is not a later release's that has the same shape.
-    #[must_use]
-    pub const fn is_genuine(&self) -> bool {
-        self.variant == Self::VARIANT
-    }
-}
-
-/// Precedes a [`Downlink::Pong`], and gives the mesh's time, by which the client dates its messages.
-///
-/// It is encoded as a fourth variant of [`Downlink`] would be. A client of an earlier release cannot read it, and drops it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct MeshTime {
-    variant: u8,
-    /// The ping's value.
-    pub echo: u64,
-    /// The time at which the site answered.
-    pub time: Time,
-}
-
-impl MeshTime {
-    const VARIANT: u8 = 3;
-
-    pub(crate) const fn new(echo: u64, time: Time) -> Self {
-        Self { variant: Self::VARIANT, echo, time }
-    }
-
-    /// Whether it was sent as this message, and is not another that has the same shape.
-    #[must_use]
-    pub const fn is_genuine(&self) -> bool {
-        self.variant == Self::VARIANT
-    }
-}
-
-/// Precedes a [`Downlink::Pong`] while some of the client's containers sleep or are about to move, and follows each change of that.
-///
-/// It is encoded as a fifth variant of [`Downlink`] would be. A client of an earlier release cannot read it, and drops it.
+/// The notices about a client's containers that sleep or are about to move.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ContainerNotices {
-    variant: u8,
     /// The value of the last ping.
     pub echo: u64,
     /// As many as fit in a datagram.
@@ -121,18 +85,4 @@ pub struct Notice {
     pub is_asleep: bool,
     /// The predicted site or the winner of its open offer.
     pub moving_to: Option<SiteId>,
-}
-
-impl ContainerNotices {
-    const VARIANT: u8 = 4;
-
-    pub(crate) const fn new(echo: u64, notices: List<Notice, 20>) -> Self {
-        Self { variant: Self::VARIANT, echo, notices }
-    }
-
-    /// Whether it was sent as this message, and is not another that has the same shape.
-    #[must_use]
-    pub const fn is_genuine(&self) -> bool {
-        self.variant == Self::VARIANT
-    }
 }

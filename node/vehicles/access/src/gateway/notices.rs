@@ -43,6 +43,6 @@ impl Noticed {
             return None;
         }
         self.repetitions = self.repetitions.saturating_sub(1);
-        Some(ContainerNotices::new(self.echo, List::first(self.last.iter().copied())))
+        Some(ContainerNotices { echo: self.echo, notices: List::first(self.last.iter().copied()) })
     }
 }

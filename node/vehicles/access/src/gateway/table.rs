@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use godwit_ledger::block::Certificate;
 use godwit_ledger::state::{Container, State};
+use godwit_protocol::bounded::List;
 use godwit_protocol::handoff::direct::DirectMessage;
 use godwit_protocol::site::Input;
 use godwit_protocol::vehicle::Attachment;
@@ -24,7 +25,7 @@ use crate::backlog::Backlog;
 use crate::channel::{Channel, Received};
 use crate::directory::{Directory, Proof};
 use crate::join::JoinCall;
-use crate::message::{Downlink, MeshTime, NOT_ENROLLED, StoppedContainers, Uplink};
+use crate::message::{Downlink, NOT_ENROLLED, StoppedContainers, Uplink};
 use crate::packet;
 
 /// The serving site repeats an attachment at this interval, for sites that have restarted or missed it.
@@ -96,7 +97,7 @@ impl Vehicle {
         }
     }
 
-    fn reply(&self, message: impl serde::Serialize) {
+    fn reply(&self, message: Downlink) {
         if let Some(channel) = &self.channel {
             channel.send_message(&message);
         }
@@ -331,12 +332,13 @@ impl Table {
             }
             Uplink::Ping(echo) => {
                 if let Some(time) = self.site.now() {
-                    self.vehicle(client).reply(MeshTime::new(echo, time));
+                    self.vehicle(client).reply(Downlink::MeshTime { echo, time });
                 }
                 let mut stopped = self.containers(client);
                 stopped.retain(|id| self.state.container(id).is_some_and(|its| self.site.is_stopped(its)));
                 if !stopped.is_empty() {
-                    self.vehicle(client).reply(StoppedContainers::new(echo, stopped));
+                    let stopped = StoppedContainers { echo, containers: List::first(stopped) };
+                    self.vehicle(client).reply(Downlink::Stopped(stopped));
                 }
                 self.notify(client, Some(echo));
                 let pong =
@@ -437,7 +439,7 @@ impl Table {
         let containers = self.containers(client);
         let notices = notices::of(&self.state, &*self.site, &containers);
         if let Some(message) = self.vehicle(client).noticed.update(notices, ping) {
-            self.vehicle(client).reply(message);
+            self.vehicle(client).reply(Downlink::Notices(message));
         }
     }
 

@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use godwit_access::backlog::Backlog;
 use godwit_access::channel::Received;
-use godwit_access::message::{ContainerNotices, Downlink, MeshTime, Notice, StoppedContainers};
+use godwit_access::message::{Downlink, Notice};
 use godwit_access::packet;
 use godwit_access::view::{Anchor, View};
 use godwit_protocol::{ClientId, ContainerId, MeshId, Signable, Signed, SiteId};
@@ -220,7 +220,7 @@ impl Session {
         let serving = self.serving();
         let Some(link) = self.links.get_mut(&site).filter(|link| link.id() == id) else { return };
         let was_silent = link.heard.replace(Instant::now()).is_some_and(|heard| heard.elapsed() > links::SILENCE);
-        match link.channel.receive(datagram.clone()) {
+        match link.channel.receive(datagram) {
             Received::Packet(packet) => {
                 if self.sites.all.contains_key(&site) && self.is_from_mesh(&packet) {
                     drop(self.to_device.try_send(packet));
@@ -233,25 +233,15 @@ impl Session {
                 link.stopped.take_if(|its| Duration::from_micros(echo.saturating_sub(its.echo)) > STOPPED_LIFE);
                 link.notices.take_if(|its| Duration::from_micros(echo.abs_diff(its.echo)) > STOPPED_LIFE);
             }
-            Received::Malformed => {
-                if let Received::Message(stopped) = link.channel.receive::<StoppedContainers>(datagram.clone())
-                    && stopped.is_genuine()
-                {
-                    link.stopped = Some(stopped);
-                } else if let Received::Message(notices) = link.channel.receive::<ContainerNotices>(datagram.clone())
-                    && notices.is_genuine()
-                {
-                    link.notices = Some(notices);
-                } else if let Received::Message(told) = link.channel.receive::<MeshTime>(datagram)
-                    && told.is_genuine()
-                    // Before the first attachment, any member gives the time for it.
-                    && serving.map_or(self.sites.all.contains_key(&site), |serving| serving == site)
-                {
-                    let round_trip = self.started.elapsed().saturating_sub(Duration::from_micros(told.echo));
-                    self.clock.heard(told.time, round_trip);
+            Received::Message(Downlink::Stopped(stopped)) => link.stopped = Some(stopped),
+            Received::Message(Downlink::Notices(notices)) => link.notices = Some(notices),
+            Received::Message(Downlink::MeshTime { echo, time }) => {
+                // Before the first attachment, any member gives the time for it.
+                if serving.map_or(self.sites.all.contains_key(&site), |serving| serving == site) {
+                    self.clock.heard(time, self.started.elapsed().saturating_sub(Duration::from_micros(echo)));
                 }
             }
-            Received::Nothing => {}
+            Received::Malformed | Received::Nothing => {}
         }
         if was_silent && serving == Some(site) {
             self.start_round();

@@ -86,22 +86,23 @@ async fn the_status_shows_a_container_as_stopped_while_it_is() {
 }
 
 #[tokio::test]
-async fn a_client_of_an_earlier_release_drops_the_time_and_the_list_of_stopped_containers_and_gets_its_pong() {
+async fn the_time_and_the_stopped_containers_precede_a_pong() {
     let sites = Sites::start().await;
     sites.is_stopped.store(true, Ordering::Relaxed);
     sites.time.store(1, Ordering::Relaxed);
     let mut channel = sites.connect(&client_key(0)).await;
     channel.send_message(&Uplink::Ping(7));
-    let mut dropped = 0;
+    let (mut times, mut stopped) = (0, 0);
     loop {
         let datagram = soon(channel.connection().read_datagram()).await.unwrap();
         match channel.receive(datagram) {
             Received::Message(Downlink::Pong { echo: 7, .. }) => break,
-            Received::Malformed => dropped += 1,
+            Received::Message(Downlink::MeshTime { echo: 7, .. }) => times += 1,
+            Received::Message(Downlink::Stopped(its)) if its.echo == 7 => stopped += 1,
             other => panic!("{other:?}"),
         }
     }
-    assert_eq!(dropped, 2);
+    assert_eq!((times, stopped), (1, 1));
 }
 
 #[tokio::test]
