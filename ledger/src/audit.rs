@@ -21,7 +21,7 @@ use godwit_protocol::{Hash, MeshId, Time};
 use serde::Serialize;
 
 use crate::block::{BadCertificate, Block, Committed, Height};
-use crate::genesis::{BadGenesis, Genesis, VersionedGenesis};
+use crate::genesis::{BadGenesis, VersionedGenesis};
 use crate::quorum::Quorum;
 use crate::recover::{Accepted, Break, recovery_in};
 use crate::rules::{Applied, BadBlock, validate};
@@ -168,12 +168,15 @@ impl From<Committed> for Stored {
 ///
 /// # Errors
 /// The first [`Finding`], with the height at which it lies.
-pub fn audit<B, E>(genesis: &Genesis, blocks: impl IntoIterator<Item = Result<B, E>>) -> Result<Report, Finding>
+pub fn audit<B, E>(
+    genesis: &VersionedGenesis,
+    blocks: impl IntoIterator<Item = Result<B, E>>,
+) -> Result<Report, Finding>
 where
     B: Into<Stored>,
     E: Into<Box<dyn Error + Send + Sync>>,
 {
-    Auditor::new(genesis)?.run(blocks, &mut |_| {})
+    Auditor::founded(genesis)?.run(blocks, &mut |_| {})
 }
 
 /// Verifies a ledger against a trusted genesis and an optional checkpoint.
@@ -190,14 +193,6 @@ pub struct Auditor {
 
 impl Auditor {
     /// Trusts a genesis.
-    ///
-    /// # Errors
-    /// A [`Finding`] at height 0 if it founds no mesh.
-    pub fn new(genesis: &Genesis) -> Result<Self, Finding> {
-        Self::founded(&genesis.clone().into())
-    }
-
-    /// As [`Auditor::new`], for a mesh that begins at any rules.
     ///
     /// # Errors
     /// A [`Finding`] at height 0 if it founds no mesh.

@@ -11,7 +11,7 @@ use godwit_protocol::record::evidence::Evidence;
 use godwit_protocol::{Event, Hash, Millis, SiteId, Time, decode, encode};
 
 use crate::block::{Committed, Height, VoteKind};
-use crate::genesis::{Genesis, VersionedGenesis};
+use crate::genesis::VersionedGenesis;
 use crate::record::VerifiedRecord;
 use crate::replica::{Commit, Config, Effect, Input, LedgerMessage, NotAppended, Offence, Replica, TimerToken};
 use crate::state::State;
@@ -138,8 +138,8 @@ pub struct Network {
 impl Network {
     /// Sites with these keys, all connected, started.
     #[must_use]
-    pub fn new(genesis: &Genesis, keys: Vec<SigningKey>, weather: Weather, seed: u64) -> Self {
-        Self::continuing(&State::genesis(genesis), &[], keys, weather, seed)
+    pub fn new(genesis: &VersionedGenesis, keys: Vec<SigningKey>, weather: Weather, seed: u64) -> Self {
+        Self::continuing(&State::founded(genesis), &[], keys, weather, seed)
     }
 
     /// As [`Network::new`], with these blocks and the state after them on every disk.

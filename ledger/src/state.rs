@@ -92,12 +92,6 @@ pub struct State {
 }
 
 impl State {
-    /// As [`State::founded`], for a mesh that begins at rules 1.
-    #[must_use]
-    pub fn genesis(genesis: &Genesis) -> Self {
-        Self::founded(&genesis.clone().into())
-    }
-
     /// The state before the first block. The genesis is one that [`VersionedGenesis::check`] accepts.
     #[must_use]
     pub fn founded(versioned: &VersionedGenesis) -> Self {

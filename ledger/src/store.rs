@@ -227,15 +227,7 @@ impl Disk {
     ///
     /// # Errors
     /// [`StoreError`] says what is wrong, and what to do.
-    pub fn open(path: &Path, genesis: &Genesis) -> Result<(Self, State), StoreError> {
-        Self::open_versioned(path, &genesis.clone().into())
-    }
-
-    /// As [`Disk::open`], for a mesh that begins at any rules.
-    ///
-    /// # Errors
-    /// [`StoreError`] says what is wrong, and what to do.
-    pub fn open_versioned(path: &Path, genesis: &VersionedGenesis) -> Result<(Self, State), StoreError> {
+    pub fn open(path: &Path, genesis: &VersionedGenesis) -> Result<(Self, State), StoreError> {
         let db = Arc::new(open(path)?);
         let founding = State::founded(genesis);
         let tip = tip_of(&founding);

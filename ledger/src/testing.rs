@@ -20,6 +20,7 @@ use godwit_protocol::record::receipt::{Ready, Receipt};
 use godwit_protocol::record::register::Register;
 use godwit_protocol::report::{Report, Signal};
 use godwit_protocol::signed::sign_bytes;
+use godwit_protocol::version::NEWEST_RULES;
 use godwit_protocol::vote::{Height, Vote, VoteKind};
 use godwit_protocol::{
     Address, Bytes, ContainerId, Dbm, Epoch, Event, Hash, ImageId, Message, MilliCpu, Millis, OfferId, PerMille,
@@ -178,7 +179,7 @@ fn fat_offer(mesh: &Mesh, by: u8, n: u8) -> VerifiedRecord {
 }
 
 impl Mesh {
-    /// Four validators, a member (4), an observer (5).
+    /// Four validators, a member (4) and an observer (5), under the newest rules.
     pub fn new() -> Self {
         Self::with(&[(4, Role::Member), (5, Role::Observer)])
     }
@@ -193,6 +194,11 @@ impl Mesh {
     pub fn at_rules(self, rules: u16) -> Self {
         let state = State::founded(&VersionedGenesis { rules, body: self.genesis.clone() });
         Self { twin: state.clone(), state, ..self }
+    }
+
+    /// The genesis with the rules at which the mesh was founded.
+    pub fn versioned(&self) -> VersionedGenesis {
+        VersionedGenesis::of_mesh(&self.genesis, &self.state.mesh()).expect("the state's own genesis")
     }
 
     /// An amendment for the current epoch, approved by these sites.
@@ -233,11 +239,16 @@ impl Mesh {
             members: List::new(members).expect("few"),
         };
         genesis.check().expect("a valid genesis");
-        let (state, twin) = (State::genesis(&genesis), State::genesis(&genesis));
+        Self::founded_by(genesis)
+    }
+
+    /// The mesh of this genesis under the newest rules.
+    pub fn founded_by(genesis: Genesis) -> Self {
+        let state = State::founded(&VersionedGenesis { rules: NEWEST_RULES, body: genesis.clone() });
         Self {
             genesis,
+            twin: state.clone(),
             state,
-            twin,
             now: Time(FOUNDED.0 + 1000),
             chain: Vec::new(),
             proposer: 0,

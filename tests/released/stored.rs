@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 use godwit_config::storage::journal::Journal;
 use godwit_containers::Spec;
 use godwit_ledger::block::Height;
-use godwit_ledger::genesis::{Genesis, VersionedGenesis};
+use godwit_ledger::genesis::VersionedGenesis;
 use godwit_ledger::light::excerpt::Excerpt;
 use godwit_ledger::recover::{Accepted, check_signed, recovery_in};
 use godwit_ledger::replica::{Config, Replica, is_over};
@@ -33,8 +33,8 @@ for_each_release! {
     a_specification_a_json_genesis_and_a_rebuild_marker_are_read
 }
 
-fn genesis(release: Release) -> Result<Genesis> {
-    Ok(godwit_config::storage::genesis::load(&release.path("site/genesis.toml"))?.body)
+fn genesis(release: Release) -> Result<VersionedGenesis> {
+    Ok(godwit_config::storage::genesis::load(&release.path("site/genesis.toml"))?)
 }
 
 /// The hash of the block that recovers a lost quorum, if the release's ledger has such a block.
@@ -74,7 +74,7 @@ fn the_ledger_opens_with_the_released_state_events_and_index(release: Release) -
 fn the_blocks_replay_from_genesis_to_the_released_events_snapshot_and_state(release: Release) -> Result<()> {
     let (site, released, genesis) = (release.copy("site")?, release.json("site.json")?, genesis(release)?);
     let (store, _) = Disk::open(&site.path().join("data/ledger"), &genesis)?;
-    let (mut state, mut events, mut snapshots) = (State::genesis(&genesis), Vec::new(), 0);
+    let (mut state, mut events, mut snapshots) = (State::founded(&genesis), Vec::new(), 0);
     for committed in store.blocks(Height(1)) {
         let (committed, height) = (committed?, state.height().next());
         ensure!(store.raw(height, 1)? == [encode(&committed)?], "block {height} encodes to other bytes");
@@ -91,7 +91,7 @@ fn the_blocks_replay_from_genesis_to_the_released_events_snapshot_and_state(rele
             let snapshot = release.bytes(&file)?;
             snapshots += 1;
             ensure!(state.encode() == snapshot, "the snapshot of height {height} has other bytes");
-            ensure!(State::decode(&genesis, &snapshot)?.root() == state.root(), "the snapshot has another root");
+            ensure!(State::decode(&genesis.body, &snapshot)?.root() == state.root(), "the snapshot has another root");
         }
     }
     ensure!(snapshots > 0, "no snapshot was compared");
@@ -117,9 +117,7 @@ fn a_ledger_that_began_with_a_fetched_snapshot_opens_and_serves_it(release: Rele
     ensure!(store.base() == state.height().next(), "the ledger begins at {}", store.base());
     let offer = store.offer(Height(0))?.context("no snapshot is offered")?;
     let validators = match recovery(release)? {
-        Some(block) => offer
-            .lineage
-            .follow_accepting(&VersionedGenesis { rules: 1, body: genesis }, &Accepted::new([block], []))?,
+        Some(block) => offer.lineage.follow_accepting(&genesis, &Accepted::new([block], []))?,
         None => offer.lineage.follow(&genesis)?,
     };
     validators.check(&offer.header, &offer.certificate)?;

@@ -29,7 +29,7 @@ fn honest() -> Mesh {
 }
 
 fn audited(mesh: &Mesh, chain: Vec<Committed>) -> Result<Report, Finding> {
-    audit(&mesh.genesis, chain.into_iter().map(Ok::<_, Infallible>))
+    audit(&mesh.versioned(), chain.into_iter().map(Ok::<_, Infallible>))
 }
 
 fn finding(mesh: &Mesh, chain: Vec<Committed>) -> (u64, Fault) {
@@ -59,7 +59,7 @@ fn a_flipped_bit_anywhere_is_named_with_its_height() {
         let read = mesh.chain.iter().enumerate().map(|(index, committed)| -> Result<Committed, Malformed> {
             decode(if index == at { &flipped } else { return Ok(committed.clone()) })
         });
-        let finding = audit(&mesh.genesis, read).expect_err("one bit is enough");
+        let finding = audit(&mesh.versioned(), read).expect_err("one bit is enough");
         assert_eq!(finding.height, Height(at as u64 + 1), "byte {place}: {finding:?}");
     }
 }
@@ -159,13 +159,16 @@ fn a_certificate_of_another_round_block_or_height_is_named() {
 
 #[test]
 fn another_genesis_is_another_ledger() {
-    let mut mesh = honest();
-    let chain = mesh.chain.clone();
-    mesh.genesis.clock_bound_ms += 1;
-    let found = finding(&mesh, chain.clone());
+    let mesh = honest();
+    let bent = |bend: fn(&mut VersionedGenesis)| {
+        let mut genesis = mesh.versioned();
+        bend(&mut genesis);
+        let found = audit(&genesis, mesh.chain.iter().cloned().map(Ok::<_, Infallible>)).expect_err("a finding");
+        (found.height.0, found.fault)
+    };
+    let found = bent(|genesis| genesis.body.clock_bound_ms += 1);
     assert!(matches!(found, (1, Fault::Block(BadBlock::Mesh(_)))), "{found:?}");
-    mesh.genesis.prefix = 31;
-    assert!(matches!(finding(&mesh, chain), (0, Fault::Genesis(BadGenesis::Range(..)))));
+    assert!(matches!(bent(|genesis| genesis.body.prefix = 31), (0, Fault::Genesis(BadGenesis::Range(..)))));
 }
 
 #[test]
@@ -173,7 +176,8 @@ fn all_signatures_are_counted_and_progress_ends_at_the_tip() {
     let mesh = honest();
     let mut last = Progress::default();
     let bytes = mesh.chain.iter().map(|committed| Ok::<_, Infallible>(encode(committed).expect("small")));
-    let report = Auditor::new(&mesh.genesis).expect("a genesis").run(bytes, &mut |at| last = at).expect("honest");
+    let report =
+        Auditor::founded(&mesh.versioned()).expect("a genesis").run(bytes, &mut |at| last = at).expect("honest");
     let votes: usize = mesh.chain.iter().map(|committed| committed.certificate.signatures.len()).sum();
     let records: usize = mesh.chain.iter().map(|committed| committed.block.records.len()).sum();
     assert_eq!(report.signatures, (votes + records) as u64);
@@ -204,7 +208,7 @@ fn trusting(height: u64, bare: usize, hash: Option<Hash>) -> Result<Report, Find
     chain[bare - 1].certificate.signatures = List::default();
     let trusted = usize::try_from(height).ok().and_then(|height| mesh.chain.get(height - 1));
     let hash = hash.or_else(|| Some(trusted?.block.header.hash())).unwrap_or(Hash::ZERO);
-    let auditor = Auditor::new(&mesh.genesis).expect("a genesis");
+    let auditor = Auditor::founded(&mesh.versioned()).expect("a genesis");
     let auditor = auditor.trusting(Some(Checkpoint { height: Height(height), hash }));
     auditor.run(chain.into_iter().map(Ok::<_, Infallible>), &mut |_| {})
 }
@@ -229,7 +233,7 @@ fn records_are_verified_before_a_trusted_block_too() {
     records[0].signature.0[0] ^= 1;
     chain[0].block.records = List::first(records);
     let checkpoint = Checkpoint { height: Height(3), hash: mesh.chain[2].block.header.hash() };
-    let auditor = Auditor::new(&mesh.genesis).expect("a genesis").trusting(Some(checkpoint));
+    let auditor = Auditor::founded(&mesh.versioned()).expect("a genesis").trusting(Some(checkpoint));
     let found = auditor.run(chain.into_iter().map(Ok::<_, Infallible>), &mut |_| {}).expect_err("forged");
     assert!(matches!(found.fault, Fault::Block(BadBlock::Forged { index: 0, .. })), "{found:?}");
 }

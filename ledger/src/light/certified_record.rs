@@ -87,7 +87,7 @@ mod tests {
         let mut mesh = Mesh::new();
         let id = mesh.received(1);
         mesh.say(1, done(id));
-        let validators = Validators::founding(&mesh.genesis).expect("a genesis");
+        let validators = Validators::founded(&mesh.versioned()).expect("a genesis");
         let shown = CertifiedRecord::of(&mesh.chain[0], 0).expect("a record");
         assert_eq!(CertifiedRecord::of(&mesh.chain[0], 1), None);
         let (id, record) = shown.check(&validators).expect("it holds");

@@ -31,7 +31,7 @@ use serde::{Deserialize, Serialize};
 use super::certified_record::{BadAttested, CertifiedRecord};
 use crate::apply::sentence;
 use crate::block::{BadCertificate, Certificate, Committed, Header, Height};
-use crate::genesis::{BadGenesis, Genesis, VersionedGenesis};
+use crate::genesis::{BadGenesis, VersionedGenesis};
 use crate::quorum::Quorum;
 use crate::recover::{self, Accepted, Break, recovery_in, recovery_of};
 use crate::state::State;
@@ -225,14 +225,6 @@ pub enum BadLineage {
 }
 
 impl Validators {
-    /// As [`Validators::founded`], for a mesh that begins at rules 1.
-    ///
-    /// # Errors
-    /// [`BadGenesis`] if the genesis founds no mesh.
-    pub fn founding(genesis: &Genesis) -> Result<Self, BadGenesis> {
-        Self::founded(&genesis.clone().into())
-    }
-
     /// The validators of the first block.
     ///
     /// # Errors
@@ -364,19 +356,11 @@ impl ValidatorChain {
     ///
     /// # Errors
     /// [`BadLineage`] names the first link that is wrong.
-    pub fn follow(&self, genesis: &Genesis) -> Result<Validators, BadLineage> {
-        self.follow_from(&genesis.clone().into())
-    }
-
-    /// As [`ValidatorChain::follow`], for a mesh that begins at any rules.
-    ///
-    /// # Errors
-    /// [`BadLineage`] names the first invalid link.
-    pub fn follow_from(&self, genesis: &VersionedGenesis) -> Result<Validators, BadLineage> {
+    pub fn follow(&self, genesis: &VersionedGenesis) -> Result<Validators, BadLineage> {
         self.follow_accepting(genesis, &Accepted::default())
     }
 
-    /// As [`ValidatorChain::follow_from`], also through accepted recoveries.
+    /// As [`ValidatorChain::follow`], also through accepted recoveries.
     ///
     /// # Errors
     /// [`BadLineage`] names the first invalid link.
@@ -415,7 +399,7 @@ mod tests {
 
     /// All changes of the validators in a chain.
     fn lineage(mesh: &Mesh) -> Vec<CertifiedRecord> {
-        let mut validators = Validators::founding(&mesh.genesis).expect("a genesis").sites;
+        let mut validators = Validators::founded(&mesh.versioned()).expect("a genesis").sites;
         let mut links = Vec::new();
         for committed in &mesh.chain {
             for record in committed.block.records.iter() {
@@ -427,7 +411,7 @@ mod tests {
     }
 
     fn follow(mesh: &Mesh, links: Vec<CertifiedRecord>) -> Result<Validators, BadLineage> {
-        ValidatorChain { links: List::new(links).expect("few") }.follow(&mesh.genesis)
+        ValidatorChain { links: List::new(links).expect("few") }.follow(&mesh.versioned())
     }
 
     /// A site joins, a member is renamed, one leaves, one stops voting.

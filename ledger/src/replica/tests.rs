@@ -26,7 +26,7 @@ use crate::testing::{Mesh, container, key, member, offer, register, site};
 /// A mesh of 4 validators, a member (4) and an observer (5), and the network of its first sites.
 fn network(sites: u8, weather: Weather, seed: u64) -> (Mesh, Network) {
     let mesh = Mesh::new();
-    let network = Network::new(&mesh.genesis, (0..sites).map(key).collect(), weather, seed);
+    let network = Network::new(&mesh.versioned(), (0..sites).map(key).collect(), weather, seed);
     (mesh, network)
 }
 
@@ -607,11 +607,10 @@ fn who_says_that_it_is_behind_is_told_how_far_the_others_are() {
 
 #[test]
 fn a_mesh_of_one_validator_decides_alone_at_once() {
-    let mut mesh = Mesh::new();
-    let only: Vec<_> = mesh.genesis.members.iter().filter(|member| member.site == site(0)).cloned().collect();
-    mesh.genesis.members = List::new(only).expect("one");
-    mesh.state = State::genesis(&mesh.genesis);
-    let mut network = Network::new(&mesh.genesis, vec![key(0)], Weather::FAIR, 1);
+    let mut genesis = Mesh::new().genesis;
+    genesis.members = List::first([member(0, Role::Validator)]);
+    let mut mesh = Mesh::founded_by(genesis);
+    let mut network = Network::new(&mesh.versioned(), vec![key(0)], Weather::FAIR, 1);
     mesh.now = network.now();
     for n in 1..4 {
         let record = mesh.sign(0, Message::Register(register(n)));

@@ -43,7 +43,7 @@ fn every_departure_of_a_block_from_the_next_one_is_named() {
         mesh.judge(&bent).expect_err("a bent block")
     };
     let other = Hash([9; 32]);
-    assert_eq!(bend(&|block| block.header.rules = 2), BadBlock::WrongRules { want: 1, got: 2 });
+    assert_eq!(bend(&|block| block.header.rules = 2), BadBlock::WrongRules { want: mesh.state.rules(), got: 2 });
     assert_eq!(bend(&|block| block.header.rules = 99), BadBlock::Rules(99));
     assert_eq!(bend(&|block| block.header.mesh = MeshId([1; 32])), BadBlock::Mesh(MeshId([1; 32])));
     for got in [0, 1, 3] {

@@ -61,7 +61,7 @@ fn settles(mut mesh: Mesh, seen: Seen<'_>, expected: &[u8]) {
     }
     let next = Seats::new(&mesh.state, see(seen)).next_change(mesh.now);
     assert_eq!((&mesh.numbers()[..], next), (expected, None), "{seen:?}");
-    let light = mesh.lineage().follow_from(&mesh.versioned()).unwrap();
+    let light = mesh.lineage().follow(&mesh.versioned()).unwrap();
     assert_eq!(light.sites(), Vec::from_iter(sites(expected)));
 }
 

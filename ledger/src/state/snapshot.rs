@@ -346,7 +346,7 @@ mod tests {
         assert!(back.members().eq(state.members()));
         assert!(back.containers().eq(state.containers()));
         assert!(back.offers().eq(state.offers()));
-        let genesis = State::genesis(state.founding());
+        let genesis = Mesh::new().state;
         let again = State::decode(state.founding(), &genesis.encode()).expect("before the first block");
         assert_eq!((again.tip(), again.height()), (genesis.tip(), Height(0)));
     }

@@ -48,7 +48,7 @@ fn check(store: &mut impl Store) {
     assert_eq!(served.iter().map(|c| c.block.header.height.0).collect::<Vec<_>>(), [98, 99, 100]);
     assert_eq!(store.serve(Height(1), u16::MAX).expect("reads").len(), MAX_BLOCKS);
     assert_eq!(store.serve(Height(u64::MAX), 1).expect("reads").len(), 0);
-    let report = audit(&mesh.genesis, store.blocks(Height(1))).expect("an honest ledger");
+    let report = audit(&mesh.versioned(), store.blocks(Height(1))).expect("an honest ledger");
     assert_eq!((report.height, report.root), (Height(100), mesh.state.root()));
     assert_eq!(store.lineage(Height(100)).expect("reads"), ValidatorChain::default());
     let again =
@@ -60,7 +60,7 @@ fn check(store: &mut impl Store) {
 fn memory_and_disk_keep_the_same_promises() {
     check(&mut Memory::default());
     let dir = tempfile::tempdir().expect("a folder");
-    check(&mut Disk::open(dir.path(), &Mesh::new().genesis).expect("founds").0);
+    check(&mut Disk::open(dir.path(), &Mesh::new().versioned()).expect("founds").0);
 }
 
 #[test]
@@ -78,7 +78,7 @@ fn a_state_is_written_at_the_pace_of_the_blocks() {
 fn the_pace_of_snapshots_goes_on_when_a_store_is_opened_again() {
     let dir = tempfile::tempdir().expect("a folder");
     let mut mesh = Mesh::new();
-    let (mut store, _) = Disk::open(dir.path(), &mesh.genesis).expect("founds");
+    let (mut store, _) = Disk::open(dir.path(), &mesh.versioned()).expect("founds");
     fill(&mut store, &mut mesh, u8::try_from(SNAPSHOT_EVERY).expect("few"));
     assert_eq!((store.pace.snapshot, store.pace.since), (mesh.state.encode().len(), 0));
     fill(&mut store, &mut mesh, 5);
@@ -86,7 +86,7 @@ fn the_pace_of_snapshots_goes_on_when_a_store_is_opened_again() {
     let blocks = mesh.chain[usize::try_from(SNAPSHOT_EVERY).expect("few")..].iter();
     assert_eq!(pace.since, blocks.map(|block| canonical(block).len()).sum::<usize>());
     drop(store);
-    assert_eq!(Disk::open(dir.path(), &mesh.genesis).expect("opens").0.pace, pace);
+    assert_eq!(Disk::open(dir.path(), &mesh.versioned()).expect("opens").0.pace, pace);
 }
 
 #[test]
@@ -94,11 +94,11 @@ fn a_store_that_is_opened_again_leads_to_the_same_state() {
     let dir = tempfile::tempdir().expect("a folder");
     let mut mesh = Mesh::new();
     for count in [0, 3, 70] {
-        let (mut store, state) = Disk::open(dir.path(), &mesh.genesis).expect("opens");
+        let (mut store, state) = Disk::open(dir.path(), &mesh.versioned()).expect("opens");
         assert_eq!((state.root(), state.tip()), (mesh.state.root(), mesh.state.tip()));
         fill(&mut store, &mut mesh, count);
     }
-    let (store, state) = Disk::open(dir.path(), &mesh.genesis).expect("opens");
+    let (store, state) = Disk::open(dir.path(), &mesh.versioned()).expect("opens");
     assert_eq!((store.height(), state.root()), (Height(73), mesh.state.root()));
 }
 
@@ -106,7 +106,7 @@ fn a_store_that_is_opened_again_leads_to_the_same_state() {
 fn a_block_that_changes_more_than_an_entry_holds_is_stored_all_the_same() {
     let dir = tempfile::tempdir().expect("a folder");
     let mut mesh = Mesh::new();
-    let (mut store, _) = Disk::open(dir.path(), &mesh.genesis).expect("founds");
+    let (mut store, _) = Disk::open(dir.path(), &mesh.versioned()).expect("founds");
     let record = mesh.sign(0, Message::Register(register(1)));
     let records = vec![mesh.id(&record)];
     mesh.commit(vec![record]);
@@ -117,14 +117,14 @@ fn a_block_that_changes_more_than_an_entry_holds_is_stored_all_the_same() {
     store.commit(&Commit { committed, state: mesh.state.clone(), events, records }).expect("commits");
     assert_eq!(store.events(Height(1)).expect("reads"), []);
     drop(store);
-    assert_eq!(Disk::open(dir.path(), &mesh.genesis).expect("opens").0.height(), Height(1));
+    assert_eq!(Disk::open(dir.path(), &mesh.versioned()).expect("opens").0.height(), Height(1));
 }
 
 #[test]
 fn a_record_is_found_by_the_beginning_of_its_id_and_can_be_proved() {
     let dir = tempfile::tempdir().expect("a folder");
     let mut mesh = Mesh::new();
-    let (mut store, _) = Disk::open(dir.path(), &mesh.genesis).expect("founds");
+    let (mut store, _) = Disk::open(dir.path(), &mesh.versioned()).expect("founds");
     fill(&mut store, &mut mesh, 3);
     let change = mesh.membership(0, Change::Put(member(4, Role::Validator)), &[0, 1, 2]);
     let joined = say(&mut store, &mut mesh, change);
@@ -155,18 +155,18 @@ fn a_record_is_found_by_the_beginning_of_its_id_and_can_be_proved() {
     assert_eq!(archive.find(&last.to_string()[..16], 9).expect("reads"), [last]);
     let bundle = archive.prove(&mesh.genesis, &last).expect("reads").expect("is there");
     assert_eq!(bundle.check().expect("holds").changes, 1);
-    assert_eq!(audit(&mesh.genesis, archive.raw(Height(0))).expect("honest").height, Height(5));
+    assert_eq!(audit(&mesh.versioned(), archive.raw(Height(0))).expect("honest").height, Height(5));
 }
 
 #[test]
 fn a_second_process_and_another_mesh_are_turned_away_by_name() {
     let dir = tempfile::tempdir().expect("a folder");
     let mesh = Mesh::new();
-    let first = Disk::open(dir.path(), &mesh.genesis).expect("founds");
-    assert!(matches!(Disk::open(dir.path(), &mesh.genesis), Err(StoreError::Locked { .. })));
+    let first = Disk::open(dir.path(), &mesh.versioned()).expect("founds");
+    assert!(matches!(Disk::open(dir.path(), &mesh.versioned()), Err(StoreError::Locked { .. })));
     drop(first);
-    let mut other = mesh.genesis.clone();
-    other.clock_bound_ms += 1;
+    let mut other = mesh.versioned();
+    other.body.clock_bound_ms += 1;
     assert!(matches!(Disk::open(dir.path(), &other), Err(StoreError::OtherMesh { .. })));
 }
 
@@ -174,13 +174,13 @@ fn a_second_process_and_another_mesh_are_turned_away_by_name() {
 fn a_block_that_was_changed_on_disk_is_found_when_the_store_is_opened() {
     let dir = tempfile::tempdir().expect("a folder");
     let mut mesh = Mesh::new();
-    let (mut store, _) = Disk::open(dir.path(), &mesh.genesis).expect("founds");
+    let (mut store, _) = Disk::open(dir.path(), &mesh.versioned()).expect("founds");
     fill(&mut store, &mut mesh, 3);
     let mut bent = mesh.chain[1].clone();
     bent.block.records = List::default();
     store.db.put_cf(store.column(BLOCKS), 2_u64.to_be_bytes(), canonical(&bent)).expect("puts");
     drop(store);
-    let refused = Disk::open(dir.path(), &mesh.genesis).expect_err("damaged");
+    let refused = Disk::open(dir.path(), &mesh.versioned()).expect_err("damaged");
     assert!(refused.is_failed_replay(), "{refused:?}");
     assert!(matches!(&refused, StoreError::Damaged { what, .. } if what == "block 2"), "{refused}");
 }
@@ -190,7 +190,7 @@ fn a_damaged_table_and_a_missing_manifest_are_losses_whatever_the_path() {
     for damaged in ["sst", "CURRENT"] {
         let dir = tempfile::Builder::new().prefix("block").tempdir().expect("a folder");
         let mut mesh = Mesh::new();
-        let (mut store, _) = Disk::open(dir.path(), &mesh.genesis).expect("founds");
+        let (mut store, _) = Disk::open(dir.path(), &mesh.versioned()).expect("founds");
         fill(&mut store, &mut mesh, 1);
         store.db.flush_cf(store.column(META)).expect("flushes");
         drop(store);
@@ -198,7 +198,7 @@ fn a_damaged_table_and_a_missing_manifest_are_losses_whatever_the_path() {
         for file in files.filter(|file| file.to_string_lossy().ends_with(damaged)) {
             std::fs::write(file, "MANIFEST-000099\n").expect("writes");
         }
-        let refused = Disk::open(dir.path(), &mesh.genesis).expect_err("damaged");
+        let refused = Disk::open(dir.path(), &mesh.versioned()).expect_err("damaged");
         assert!(refused.is_loss() && !refused.is_failed_replay(), "{refused:?}");
     }
 }
@@ -207,7 +207,7 @@ fn a_damaged_table_and_a_missing_manifest_are_losses_whatever_the_path() {
 fn what_another_version_wrote_is_no_loss_that_a_rebuild_would_mend() {
     let dir = tempfile::tempdir().expect("a folder");
     let mut mesh = Mesh::new();
-    let (mut store, _) = Disk::open(dir.path(), &mesh.genesis).expect("founds");
+    let (mut store, _) = Disk::open(dir.path(), &mesh.versioned()).expect("founds");
     fill(&mut store, &mut mesh, 1);
     drop(store);
     let mut ruled = mesh.chain[0].clone();
@@ -219,7 +219,7 @@ fn what_another_version_wrote_is_no_loss_that_a_rebuild_would_mend() {
         let blocks = db.cf_handle(BLOCKS).expect("a column");
         db.put_cf(blocks, 1_u64.to_be_bytes(), block).expect("puts");
         drop(db);
-        let refused = Disk::open(dir.path(), &mesh.genesis).expect_err("another version's");
+        let refused = Disk::open(dir.path(), &mesh.versioned()).expect_err("another version's");
         assert!(matches!(refused, StoreError::OtherVersion { .. }) && !refused.is_loss(), "{refused}");
     }
 }
@@ -227,8 +227,8 @@ fn what_another_version_wrote_is_no_loss_that_a_rebuild_would_mend() {
 #[test]
 fn the_schema_rises_with_the_upgrade_and_the_first_release_then_sees_another_version() {
     let dir = tempfile::tempdir().expect("a folder");
-    let mut mesh = Mesh::new();
-    let (mut store, _) = Disk::open(dir.path(), &mesh.genesis).expect("founds");
+    let mut mesh = Mesh::founded_at(1);
+    let (mut store, _) = Disk::open(dir.path(), &mesh.versioned()).expect("founds");
     fill(&mut store, &mut mesh, 1);
     // The first thing that the first release does with a store.
     let read_mesh = |store: &Disk| store.read::<MeshId>(META, MESH, "its mesh");
@@ -240,7 +240,7 @@ fn the_schema_rises_with_the_upgrade_and_the_first_release_then_sees_another_ver
     assert_eq!(store.tables().schema().ok(), Some(2));
     assert!(matches!(read_mesh(&store), Err(StoreError::OtherVersion { .. })));
     drop(store);
-    let (_, state) = Disk::open(dir.path(), &mesh.genesis).expect("opens");
+    let (_, state) = Disk::open(dir.path(), &mesh.versioned()).expect("opens");
     assert_eq!((state.rules(), state.root()), (2, mesh.state.root()));
 }
 
@@ -248,11 +248,11 @@ fn the_schema_rises_with_the_upgrade_and_the_first_release_then_sees_another_ver
 fn a_store_of_a_newer_schema_with_more_columns_asks_for_an_upgrade() {
     let dir = tempfile::tempdir().expect("a folder");
     let mesh = Mesh::new();
-    let (mut store, _) = Disk::open(dir.path(), &mesh.genesis).expect("founds");
+    let (mut store, _) = Disk::open(dir.path(), &mesh.versioned()).expect("founds");
     Arc::get_mut(&mut store.db).expect("not shared").create_cf("later", &Options::default()).expect("a column");
     store.db.put_cf(store.column(META), schema::SCHEMA, canonical(&(NEWEST_SCHEMA + 1))).expect("puts");
     drop(store);
-    for refused in [Disk::open(dir.path(), &mesh.genesis).err(), Archive::open(dir.path()).err()] {
+    for refused in [Disk::open(dir.path(), &mesh.versioned()).err(), Archive::open(dir.path()).err()] {
         let refused = refused.expect("too new");
         assert!(!refused.is_loss() && refused.to_string().ends_with("upgrade godwit"), "{refused}");
     }
@@ -289,7 +289,7 @@ fn promote(store: &mut Disk, mesh: &mut Mesh) {
 }
 
 fn opened(dir: &Path, mesh: &Mesh) -> (Disk, State) {
-    Disk::open(dir, &mesh.genesis).expect("opens")
+    Disk::open(dir, &mesh.versioned()).expect("opens")
 }
 
 #[test]
@@ -322,8 +322,7 @@ fn after_a_thousand_changes_of_seats_a_new_site_adopts_a_snapshot_and_proves_a_r
     mesh.say(author, mesh.registration(author, 2));
 
     let (here, there) = (tempfile::tempdir().expect("a folder"), tempfile::tempdir().expect("a folder"));
-    let open = |dir: &Path, mesh: &Mesh| Disk::open_versioned(dir, &mesh.versioned()).expect("opens");
-    let (mut store, founding) = open(here.path(), &mesh);
+    let (mut store, founding) = opened(here.path(), &mesh);
     let mut state = founding.clone();
     for committed in &mesh.chain {
         let applied = rules::verify_records(&state.mesh(), &committed.block)
@@ -348,7 +347,7 @@ fn after_a_thousand_changes_of_seats_a_new_site_adopts_a_snapshot_and_proves_a_r
     let offer = *download.begin(Time(0)).expect("an offer");
     assert_eq!((pages, offer.lineage.links.len()), (4, changes));
 
-    let (mut adopting, _) = open(there.path(), &mesh);
+    let (mut adopting, _) = opened(there.path(), &mesh);
     adopting.keep_offer(&offer).expect("keeps");
     adopting.keep_chunk(0, b"chunk").expect("keeps");
     assert!(adopting.fetched().expect("reads").is_some_and(|kept| kept.offer == offer && kept.chunks.len() == 1));
@@ -418,7 +417,7 @@ fn a_snapshot_is_offered_chunk_by_chunk_and_a_store_that_adopts_it_begins_there(
     assert_eq!(adopting.offer(Height(0)).expect("reads"), Some(offer), "it offers what it was offered");
     for committed in &mesh.chain[usize::try_from(OFFERED_EVERY).expect("small")..] {
         let verified = rules::verify_records(&mesh.state.mesh(), &committed.block).expect("verifies");
-        let before = adopting.restore(&mesh.genesis, State::genesis(&mesh.genesis)).expect("leads there").0;
+        let before = adopting.restore(&mesh.genesis, founding.clone()).expect("leads there").0;
         let applied = rules::validate(&before, &committed.block, &verified).expect("valid");
         adopting.commit(&Commit::new(committed.clone(), applied)).expect("commits");
     }

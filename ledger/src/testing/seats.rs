@@ -108,10 +108,6 @@ impl Mesh {
         events
     }
 
-    pub fn versioned(&self) -> VersionedGenesis {
-        VersionedGenesis::of_mesh(&self.genesis, &self.state.mesh()).unwrap()
-    }
-
     /// All changes of the validators so far.
     pub fn lineage(&self) -> ValidatorChain {
         let after = self.chain.iter().skip(1).map(|next| next.block.header.validators);

@@ -130,7 +130,7 @@ impl Listener {
 /// A record as it is gossiped.
 pub fn record(bytes: &[u8]) -> bool {
     let Some(record) = canonical::<SignedRecord>(bytes) else { return false };
-    let mesh = MESH.genesis().mesh();
+    let mesh = MESH.state().mesh();
     record_id(&mesh, &record).expect("what was decoded can be encoded");
     if let Ok(record) = record.verify(&mesh) {
         let _ = MESH.state().check(&record, MESH.now());
@@ -146,7 +146,7 @@ pub fn submission(bytes: &[u8]) -> bool {
     let _ = MESH.state().check(&record, MESH.now());
     let (block, applied, _) = rules::build(MESH.state(), site(0), MESH.now(), vec![record.clone()]);
     if !block.records.is_empty() {
-        let verified = rules::verify_records(&MESH.genesis().mesh(), &block).expect("just signed");
+        let verified = rules::verify_records(&MESH.state().mesh(), &block).expect("just signed");
         let judged = rules::validate(MESH.state(), &block, &verified).expect("what was built is valid");
         assert_eq!(judged.state.root(), applied.state.root(), "one block, one state");
         let snapshot = judged.state.encode();
@@ -161,7 +161,7 @@ pub fn submission(bytes: &[u8]) -> bool {
 pub fn block(bytes: &[u8]) -> bool {
     let Some(committed) = canonical::<Committed>(bytes) else { return false };
     let Committed { block, certificate } = &committed;
-    if let Ok(verified) = rules::verify_records(&MESH.genesis().mesh(), block) {
+    if let Ok(verified) = rules::verify_records(&MESH.state().mesh(), block) {
         let _ = rules::validate(MESH.state(), block, &verified);
     }
     let _ = certificate.check(&block.header, MESH.state().validators());
@@ -178,7 +178,7 @@ pub fn snapshot(bytes: &[u8]) -> bool {
 /// What is said of a state before it is fetched.
 pub fn snapshot_offer(bytes: &[u8]) -> bool {
     let Some(offer) = canonical::<Offer>(bytes) else { return false };
-    let _ = offer.check(&State::genesis(MESH.genesis()));
+    let _ = offer.check(&MESH.founded());
     let _ = offer.content();
     true
 }

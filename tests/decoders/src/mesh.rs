@@ -40,6 +40,12 @@ impl Midst {
         &self.mesh.genesis
     }
 
+    /// The state before the first block.
+    #[must_use]
+    pub fn founded(&self) -> State {
+        State::founded(&self.mesh.versioned())
+    }
+
     /// The blocks.
     #[must_use]
     pub fn chain(&self) -> &[Committed] {
@@ -75,7 +81,7 @@ impl Midst {
     #[must_use]
     pub fn sign_anew<T: Signable<Author = SiteId>>(&self, said: Signed<T>) -> Option<Signed<T>> {
         let author = (0..4).find(|number| *number != LISTENER && site(*number) == said.author)?;
-        Some(Signed::sign(&self.genesis().mesh(), &key(author), said.body).expect("it was decoded").into_signed())
+        Some(Signed::sign(&self.state().mesh(), &key(author), said.body).expect("it was decoded").into_signed())
     }
 
     /// A validator's replica at the end of the history.
@@ -94,6 +100,6 @@ impl Midst {
     #[must_use]
     pub fn newcomer(&self, number: u8) -> Replica {
         let config = Config { archives: false, ..Config::new(key(number)) };
-        Replica::new(config, State::genesis(self.genesis()), &[]).expect("an empty log")
+        Replica::new(config, self.founded(), &[]).expect("an empty log")
     }
 }

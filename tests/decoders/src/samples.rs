@@ -62,7 +62,7 @@ fn bytes(value: &impl Serialize) -> Vec<u8> {
 }
 
 fn signed<T: Signable<Author = godwit_protocol::SiteId> + Serialize>(by: u8, body: T) -> Signed<T> {
-    Signed::sign(&MESH.genesis().mesh(), &key(by), body).expect("small").into_signed()
+    Signed::sign(&MESH.state().mesh(), &key(by), body).expect("small").into_signed()
 }
 
 /// Four validators in one room.
@@ -112,7 +112,7 @@ fn proposed_block() -> Block {
 
 /// The same as it is said to those who should have its records: whoever has not asks for them.
 pub fn proposal_by_name() -> LedgerMessage {
-    let (mesh, block) = (MESH.genesis().mesh(), proposed_block());
+    let (mesh, block) = (MESH.state().mesh(), proposed_block());
     let names = block.records.iter().map(|record| Mention::Known(record_id(&mesh, record).expect("small")));
     LedgerMessage::Proposal(Box::new(Proposed { records: List::first(names), ..proposed().clone() }))
 }
@@ -236,7 +236,7 @@ fn fleet() -> Message {
 fn recovery() -> Message {
     use godwit_protocol::record::quorum_recovery::{Consent, QuorumRecovery, RecoveryPlan};
 
-    let (mesh, lost, validators) = (MESH.genesis().mesh(), List::first([site(0)]), List::first([site(1)]));
+    let (mesh, lost, validators) = (MESH.state().mesh(), List::first([site(0)]), List::first([site(1)]));
     let plan = RecoveryPlan { epoch: 0, initiator: site(1), lost, validators };
     let consent = Signed::sign(&mesh, &key(9), Consent { plan: plan.id(&mesh) }).expect("small").into_signed();
     let tips = List::first([godwit_ledger::recover::sign_tip(MESH.state(), &key(1), &plan)]);
@@ -392,7 +392,7 @@ fn report() -> Signed<Report> {
 }
 
 fn by_client<T: Signable<Author = godwit_protocol::ClientId> + Serialize>(body: T) -> Signed<T> {
-    Signed::sign(&MESH.genesis().mesh(), &client_key(0), body).expect("small").into_signed()
+    Signed::sign(&MESH.state().mesh(), &client_key(0), body).expect("small").into_signed()
 }
 
 pub fn words() -> Vec<Vec<u8>> {

@@ -27,7 +27,7 @@ pub const OUTSIDE: &str = "outside";
 
 /// A site's capacity or a client's report.
 pub fn gossip(bytes: &[u8]) -> bool {
-    let mesh = MESH.genesis().mesh();
+    let mesh = MESH.state().mesh();
     let capacity = canonical::<Signed<Capacity>>(bytes).map(|capacity| capacity.verify(&mesh).is_ok());
     let report = canonical::<Signed<Report>>(bytes).map(|report| report.verify(&mesh).is_ok());
     let announcement = canonical::<Signed<Announcement>>(bytes)
@@ -38,7 +38,7 @@ pub fn gossip(bytes: &[u8]) -> bool {
 /// A word of a site about a handoff.
 pub fn word(bytes: &[u8]) -> bool {
     let Some(word) = canonical::<DirectMessage>(bytes) else { return false };
-    let mesh = MESH.genesis().mesh();
+    let mesh = MESH.state().mesh();
     match word {
         DirectMessage::Yield(signed) | DirectMessage::Resumed(signed) => drop(signed.verify(&mesh)),
         DirectMessage::Report(signed) => drop(signed.verify(&mesh)),

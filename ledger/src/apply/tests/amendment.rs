@@ -51,7 +51,7 @@ fn proves(mesh: &Mesh, height: usize) -> bool {
 
 #[test]
 fn an_upgrade_acts_from_the_next_height_and_keeps_audits_and_proofs_valid() {
-    let mut mesh = Mesh::new();
+    let mut mesh = Mesh::founded_at(1);
     let open = mesh.offered(1);
     let (id, tagged) = (mesh.state.mesh(), Message::Register(register(2)).with_attributes(future(1)));
     let too_early = Refusal::NeedsRules { needed: 2, rules: 1 };
@@ -68,7 +68,7 @@ fn an_upgrade_acts_from_the_next_height_and_keeps_audits_and_proofs_valid() {
     mesh.say(1, bid(open, 100).with_attributes(future(1)));
     let rules: Vec<u16> = mesh.chain.iter().map(|committed| committed.block.header.rules).collect();
     assert_eq!((rules, mesh.state.mesh()), (vec![1, 1, 1, 2, 2], id));
-    assert_eq!(audit(&mesh.genesis, blocks(&mesh)).expect("it is honest").root, mesh.state.root());
+    assert_eq!(audit(&mesh.versioned(), blocks(&mesh)).expect("it is honest").root, mesh.state.root());
     assert!((1..=5).all(|height| proves(&mesh, height)));
 }
 
@@ -79,14 +79,14 @@ fn a_mesh_founded_at_rules_2_is_another_mesh_that_is_audited_and_proved() {
     mesh.say(0, Message::Register(register(1)).with_attributes(future(1)));
     let genesis = VersionedGenesis { rules: 2, body: mesh.genesis.clone() };
     assert!(Auditor::founded(&genesis).expect("a genesis").run(blocks(&mesh), &mut |_| {}).is_ok());
-    assert!(audit(&mesh.genesis, blocks(&mesh)).is_err());
+    assert!(audit(&mesh.genesis.clone().into(), blocks(&mesh)).is_err());
     assert!(proves(&mesh, 1));
     assert!(Auditor::founded(&VersionedGenesis { rules: NEWEST_RULES + 1, ..genesis }).is_err());
 }
 
 #[test]
 fn an_amendment_needs_a_quorum_and_serves_once() {
-    let mut mesh = Mesh::new();
+    let mut mesh = Mesh::founded_at(1);
     let (few, upgrade) = (mesh.amendment(UPGRADE, &[0, 1]), mesh.amendment(UPGRADE, QUORUM));
     let too_few = Refusal::TooFewApprovals { votes: 2, of: 4 };
     refuses(&mut mesh, vec![(0, few, too_few), (4, upgrade.clone(), Refusal::NotAValidator)]);

@@ -246,7 +246,10 @@ fn bidding_ends_when_all_named_have_answered() {
     mesh.say(2, bid(id, 10));
     let last = mesh.sign(3, decline(id, 0));
     let events = mesh.commit(vec![last]);
-    assert!(matches!(events.as_slice(), [Event::Declined { .. }, Event::Awarded { .. }]), "{events:?}");
+    assert!(
+        matches!(events.as_slice(), [Event::Declined { .. }, Event::Scored { .. }, Event::Awarded { .. }]),
+        "{events:?}"
+    );
     assert_eq!(mesh.state.offer(&id).expect("open").phase, Phase::Awarded);
 }
 
@@ -276,12 +279,16 @@ fn an_offer_that_names_nobody_waits_for_its_time() {
     }
     assert_eq!(mesh.state.offer(&id).expect("open").phase, Phase::Bidding);
     let events = mesh.commit_due();
-    assert!(matches!(events.as_slice(), [Event::Awarded { award, .. }] if award.ranking.len() == 4), "{events:?}");
+    assert!(
+        matches!(events.as_slice(), [Event::Scored { .. }, Event::Awarded { award, .. }] if award.ranking.len() == 4),
+        "{events:?}"
+    );
 }
 
 #[test]
 fn of_equal_bids_a_hash_decides_that_the_parent_block_fixes() {
-    let mut mesh = Mesh::new();
+    // `auction::close` ranks as rules 1 do.
+    let mut mesh = Mesh::founded_at(1);
     let id = mesh.offered(1);
     mesh.say(1, bid(id, 100));
     mesh.say(2, bid(id, 100));

@@ -39,7 +39,7 @@ fn bind(n: u8, clients: &[u8]) -> Message {
 
 #[test]
 fn an_enrolment_needs_rules_2_a_new_client_and_a_free_address() {
-    refuses(&mut Mesh::new(), vec![(0, enroll(1, address(9)), Refusal::NeedsRules { needed: 2, rules: 1 })]);
+    refuses(&mut Mesh::founded_at(1), vec![(0, enroll(1, address(9)), Refusal::NeedsRules { needed: 2, rules: 1 })]);
     let mut mesh = Mesh::founded_at(2);
     mesh.say(0, Message::Register(register(1)));
     mesh.say(4, enroll(1, address(9)));

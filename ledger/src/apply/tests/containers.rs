@@ -12,7 +12,6 @@ use crate::apply::containers::MAX_CONTAINERS;
 use crate::genesis::Genesis;
 use crate::refusal::Refusal;
 use crate::rules::build;
-use crate::state::State;
 use crate::testing::{Mesh, abort, container, done, member, offer, register, site};
 
 fn retire(n: u8) -> Message {
@@ -158,9 +157,8 @@ fn a_mesh_holds_a_bounded_number_of_containers() {
 
 #[test]
 fn no_member_takes_all_that_the_mesh_has_room_for() {
-    let mut mesh = Mesh::new();
-    let sixteen = Genesis { network: Address([10, 77, 1, 0].into()), prefix: 28, ..mesh.genesis.clone() };
-    mesh.state = State::genesis(&sixteen);
+    let sixteen = Genesis { network: Address([10, 77, 1, 0].into()), prefix: 28, ..Mesh::new().genesis };
+    let mut mesh = Mesh::founded_by(sixteen);
     let authors = [0, 0, 0, 0, 0, 1];
     let records: Vec<_> = (2..).zip(authors).map(|(n, by)| mesh.sign(by, Message::Register(register(n)))).collect();
     let fifth = mesh.id(&records[4]);
@@ -170,11 +168,10 @@ fn no_member_takes_all_that_the_mesh_has_room_for() {
 
 #[test]
 fn a_site_without_others_has_all_addresses_for_its_containers() {
-    let mut mesh = Mesh::new();
     let mut members = vec![member(0, Role::Validator), member(5, Role::Observer)];
     members.sort_by_key(|member| member.site);
     let (network, members) = (Address([10, 77, 1, 0].into()), List::first(members));
-    mesh.state = State::genesis(&Genesis { network, prefix: 28, members, ..mesh.genesis.clone() });
+    let mut mesh = Mesh::founded_by(Genesis { network, prefix: 28, members, ..Mesh::new().genesis });
     let records: Vec<_> = (2..15).map(|n| mesh.sign(0, Message::Register(register(n)))).collect();
     let (block, _, refused) = build(&mesh.state, site(0), mesh.now, records);
     assert_eq!((block.records.len(), refused), (13, vec![]));

@@ -114,7 +114,9 @@ fn who_left_the_mesh_is_passed_over_by_the_award_and_by_the_attempts_after_it() 
     let change = mesh.membership(0, Change::Remove(site(6)), &[0, 1, 2]);
     mesh.say(0, change);
     let events = mesh.commit_due();
-    let [Event::Awarded { award, .. }] = events.as_slice() else { panic!("the award: {events:?}") };
+    let [Event::Scored { .. }, Event::Awarded { award, .. }] = events.as_slice() else {
+        panic!("the award: {events:?}")
+    };
     assert_eq!(award.ranking.iter().map(|ranked| ranked.site).collect::<Vec<_>>(), [site(1), site(4), site(2)]);
     let change = mesh.membership(1, Change::Put(member(4, Role::Observer)), &[0, 1, 2]);
     mesh.say(0, change);

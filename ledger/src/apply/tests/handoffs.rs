@@ -21,7 +21,7 @@ fn a_container_moves_from_offer_to_done() {
     assert_eq!(mesh.state.offer(&id).expect("open").phase, Phase::Bidding);
     let last = mesh.sign(3, bid(id, 200));
     let events = mesh.commit(vec![last]);
-    let [Event::BidPlaced { .. }, Event::Awarded { offer, award }] = events.as_slice() else {
+    let [Event::BidPlaced { .. }, Event::Scored { .. }, Event::Awarded { offer, award }] = events.as_slice() else {
         panic!("a bid and the award: {events:?}");
     };
     assert_eq!(*offer, id);

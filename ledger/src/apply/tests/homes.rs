@@ -78,7 +78,7 @@ fn a_name_is_unique_within_its_realm_and_tenant_also_after_a_snapshot() {
 
 #[test]
 fn a_name_of_rules_1_is_taken_until_its_last_container_is_retired() {
-    let mut mesh = Mesh::new();
+    let mut mesh = Mesh::founded_at(1);
     for n in [1, 2] {
         mesh.say(0, Message::Register(register(n)));
     }

@@ -43,7 +43,7 @@ fn record(home: Home, change: ProfileChange) -> Message {
 #[test]
 fn a_new_profile_needs_rules_2_its_authors_home_valid_fields_and_a_free_name() {
     let add = |home, name, cpu| record(home, ProfileChange::Add(profile(name, cpu)));
-    refuses(&mut Mesh::new(), vec![(0, add(home(0), "a", 100), Refusal::NeedsRules { needed: 2, rules: 1 })]);
+    refuses(&mut Mesh::founded_at(1), vec![(0, add(home(0), "a", 100), Refusal::NeedsRules { needed: 2, rules: 1 })]);
     let mut mesh = Mesh::founded_at(2);
     mesh.say(4, add(home(4), "a", 100));
     let mut forged = mandated(&mesh, 0, 20, false);

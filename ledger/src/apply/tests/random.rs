@@ -271,6 +271,7 @@ fn kind(event: &Event) -> &'static str {
         Event::Opened { .. } => "opened",
         Event::BidPlaced { .. } => "bid",
         Event::Declined { .. } => "declined",
+        Event::Scored { .. } => "scored",
         Event::Awarded { .. } => "awarded",
         Event::Passed { .. } => "passed",
         Event::Readied { .. } => "readied",
@@ -299,8 +300,7 @@ fn kind(event: &Event) -> &'static str {
         | Event::Recovered { .. }
         | Event::MemoryLost { .. }
         | Event::QuorumRecovered { .. }
-        | Event::Scored { .. }
-        | Event::OfferTagged { .. } => "of later rules",
+        | Event::OfferTagged { .. } => "of other records",
     }
 }
 
@@ -321,5 +321,5 @@ fn what_is_said_at_random_leads_to_every_kind_of_event() {
         let blocks = words().new_tree(&mut runner).expect("nothing is filtered").current();
         kinds.extend(run(blocks));
     }
-    assert_eq!(kinds.len(), 17, "{kinds:?}");
+    assert_eq!(kinds.len(), 18, "{kinds:?}");
 }

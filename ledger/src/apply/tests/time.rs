@@ -32,7 +32,9 @@ fn a_bid_in_the_block_that_ends_the_bidding_is_late() {
     refuses(&mut mesh, vec![(3, bid(id, 1), Refusal::BiddingOver)]);
     let late = mesh.sign(3, Message::Register(register(3)));
     let events = mesh.commit(vec![late]);
-    let [Event::Awarded { award, .. }, Event::Registered { .. }] = events.as_slice() else { panic!("{events:?}") };
+    let [Event::Scored { .. }, Event::Awarded { award, .. }, Event::Registered { .. }] = events.as_slice() else {
+        panic!("{events:?}")
+    };
     assert_eq!(award.winner(1), Some(site(2)), "what is due comes before the block's records");
 }
 

@@ -13,7 +13,10 @@ use crate::testing::{Mesh, done, member, register, site};
 
 /// A mesh whose validators change by an admission, a new key and a punishment, and at last a block of five records.
 fn mesh() -> Mesh {
-    let mut mesh = Mesh::new();
+    with_history(Mesh::new())
+}
+
+fn with_history(mut mesh: Mesh) -> Mesh {
     let change = mesh.membership(0, Change::Put(member(4, Role::Validator)), &[0, 1, 2]);
     mesh.say(0, change);
     mesh.signers = vec![0, 1, 2, 4];
@@ -108,7 +111,7 @@ proptest! {
 
 /// The proofs in `tests/golden/`, by name: a good one, and what can be wrong with it.
 fn vectors() -> Vec<(&'static str, Vec<u8>)> {
-    let mesh = mesh();
+    let mesh = with_history(Mesh::founded_at(1));
     let good = || prove(&mesh, mesh.chain.len(), 2);
     let bent = |bend: &dyn Fn(&mut Bundle)| {
         let mut bundle = good();

@@ -33,7 +33,7 @@ fn record(mesh: &mut Mesh, number: u64) -> VerifiedRecord {
 /// Builds a ledger with this many blocks on disk.
 fn long(dir: &std::path::Path, blocks: u64) -> (Mesh, Disk) {
     let mut mesh = Mesh::new();
-    let (mut store, _) = Disk::open(dir, &mesh.genesis).expect("founds");
+    let (mut store, _) = Disk::open(dir, &mesh.versioned()).expect("founds");
     for number in 0..blocks {
         mesh.now = mesh.now.after(Millis(10));
         let record = record(&mut mesh, number);
@@ -157,7 +157,7 @@ fn voting_again_after_an_absence() {
     println!("{blocks} blocks made in {:.1} s", began.elapsed().as_secs_f64());
     for archives in [false, true] {
         let name = if archives { "archive" } else { "pruned" };
-        let (own, founding) = Disk::open(&dir.path().join(name), &mesh.genesis).expect("founds");
+        let (own, founding) = Disk::open(&dir.path().join(name), &mesh.versioned()).expect("founds");
         let mut sites: Vec<Replica> =
             STAYED.map(|n| Replica::new(Config::new(key(n)), mesh.state.clone(), &[]).expect("an empty log")).collect();
         let config = Config { archives, ..Config::new(key(AWAY)) };

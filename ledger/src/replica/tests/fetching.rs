@@ -88,7 +88,7 @@ fn silent(_: &Source, _: LedgerMessage) -> Option<LedgerMessage> {
 
 /// Offers a snapshot of the wrong state under a correctly certified header.
 fn false_state(source: &Source, asked: LedgerMessage) -> Option<LedgerMessage> {
-    let chunks = State::genesis(&source.mesh.genesis).chunks();
+    let chunks = State::founded(&source.mesh.versioned()).chunks();
     match asked {
         LedgerMessage::SnapshotWanted { .. } => {
             let hashes = List::first(chunks.iter().map(|chunk| chunk_hash(chunk)));

@@ -34,7 +34,7 @@ fn approvals_certificates_and_light_clients_count_as_consensus_does() {
             let mut mesh = Mesh::trio(rules, operators);
             let approved = mesh.sign(0, mesh.amendment(MeshChange::SetTimeBack, signers));
             let approved = mesh.state.check(&approved, mesh.now).is_ok();
-            let (before, light) = (mesh.state.clone(), mesh.lineage().follow_from(&mesh.versioned()).unwrap());
+            let (before, light) = (mesh.state.clone(), mesh.lineage().follow(&mesh.versioned()).unwrap());
             mesh.signers = signers.to_vec();
             mesh.say(0, Message::Register(register(1)));
             let last = mesh.chain.last().unwrap().clone();

@@ -48,7 +48,7 @@ fn begun(download: &mut Download, offer: &Offer, state: &State, sites: &[SiteId]
 #[test]
 fn an_offer_is_believed_if_the_sites_own_state_leads_to_its_validators() {
     let (mesh, offer, _) = offered();
-    let founding = State::genesis(&mesh.genesis);
+    let founding = State::founded(&mesh.versioned());
     assert_eq!(offer.check(&founding), Ok(()));
     let bent = |bend: &dyn Fn(&mut Offer)| {
         let mut bent = offer.clone();
@@ -72,7 +72,7 @@ fn chunks_come_from_all_who_offer_the_same_and_lead_to_the_state() {
     // More of them than there are, so that there is something to share out.
     chunks.extend([vec![1], vec![2], vec![3]]);
     offer.chunks = List::first(chunks.iter().map(|chunk| chunk_hash(chunk)));
-    let founding = State::genesis(&mesh.genesis);
+    let founding = State::founded(&mesh.versioned());
     let mut download = Download::default();
     begun(&mut download, &offer, &founding, &[A, B]);
     let height = offer.header.height;
@@ -93,7 +93,7 @@ fn chunks_come_from_all_who_offer_the_same_and_lead_to_the_state() {
 #[test]
 fn a_chunk_with_another_hash_ends_its_senders_part_in_it() {
     let (mesh, offer, chunks) = offered();
-    let founding = State::genesis(&mesh.genesis);
+    let founding = State::founded(&mesh.versioned());
     let mut download = Download::default();
     begun(&mut download, &offer, &founding, &[A, B]);
     let height = offer.header.height;
@@ -109,7 +109,7 @@ fn a_chunk_with_another_hash_ends_its_senders_part_in_it() {
 #[test]
 fn a_download_goes_on_after_a_restart_with_what_is_on_disk() {
     let (mesh, offer, chunks) = offered();
-    let founding = State::genesis(&mesh.genesis);
+    let founding = State::founded(&mesh.versioned());
     let rotten = (1, vec![7]);
     let kept = Kept { offer: offer.clone(), chunks: BTreeMap::from([(0, chunks[0].clone()), rotten]) };
     let mut download = Download::resume(kept);
@@ -123,7 +123,7 @@ fn a_download_goes_on_after_a_restart_with_what_is_on_disk() {
 #[test]
 fn what_is_here_of_an_older_snapshot_serves_for_a_newer_one() {
     let (mut mesh, offer, chunks) = offered();
-    let founding = State::genesis(&mesh.genesis);
+    let founding = State::founded(&mesh.versioned());
     let mut download = Download::resume(Kept { offer, chunks: (0..).zip(chunks).collect() });
     mesh.say(0, Message::Register(register(2)));
     let last = mesh.chain.last().expect("a block").clone();
@@ -145,7 +145,7 @@ fn what_is_here_of_an_older_snapshot_serves_for_a_newer_one() {
 #[test]
 fn without_a_snapshot_anywhere_blocks_are_fetched_for_a_while() {
     let (mesh, offer, _) = offered();
-    let founding = State::genesis(&mesh.genesis);
+    let founding = State::founded(&mesh.versioned());
     let mut download = Download::default();
     assert_eq!(download.search(&[A, B], Time(0)), [A, B]);
     assert_eq!(download.search(&[A, B], Time(1)), [], "both are asked");
@@ -163,7 +163,7 @@ fn without_a_snapshot_anywhere_blocks_are_fetched_for_a_while() {
 #[test]
 fn who_has_the_chunk_no_more_or_is_silent_is_replaced() {
     let (mesh, offer, chunks) = offered();
-    let founding = State::genesis(&mesh.genesis);
+    let founding = State::founded(&mesh.versioned());
     let mut download = Download::default();
     begun(&mut download, &offer, &founding, &[A, B]);
     let height = offer.header.height;
@@ -185,7 +185,7 @@ fn who_has_the_chunk_no_more_or_is_silent_is_replaced() {
 #[test]
 fn chunks_that_all_come_too_late_lead_to_the_state_all_the_same() {
     let (mesh, offer, chunks) = offered();
-    let founding = State::genesis(&mesh.genesis);
+    let founding = State::founded(&mesh.versioned());
     let mut download = Download::default();
     begun(&mut download, &offer, &founding, &[A, B]);
     let (height, late) = (offer.header.height, Time(2).after(ANSWER));
@@ -204,7 +204,7 @@ fn chunks_that_all_come_too_late_lead_to_the_state_all_the_same() {
 fn what_most_offer_is_fetched_whoever_answers_first() {
     const C: SiteId = SiteId([3; 32]);
     let (mesh, offer, _) = offered();
-    let founding = State::genesis(&mesh.genesis);
+    let founding = State::founded(&mesh.versioned());
     let made_up = Offer { chunks: List::first([Hash::ZERO; 9]), ..offer.clone() };
     let mut download = Download::default();
     assert_eq!(download.search(&[A, B, C], Time(0)), [A, B, C]);
@@ -218,7 +218,7 @@ fn what_most_offer_is_fetched_whoever_answers_first() {
 #[test]
 fn who_never_answers_keeps_nobody_waiting_for_long() {
     let (mesh, offer, _) = offered();
-    let founding = State::genesis(&mesh.genesis);
+    let founding = State::founded(&mesh.versioned());
     let mut download = Download::default();
     download.search(&[A, B], Time(0));
     assert_eq!(download.offered(A, Some(offer.clone()), (&founding, &Accepted::default()), Time(1)), Ok(()));

@@ -86,7 +86,7 @@ mod tests {
     fn all_addresses_of_the_range_are_given_once_and_then_none() {
         let mut genesis = Mesh::new().genesis;
         genesis.prefix = 29;
-        let (state, mut taken) = (State::genesis(&genesis), BTreeSet::<Address>::new());
+        let (state, mut taken) = (Mesh::founded_by(genesis.clone()).state, BTreeSet::<Address>::new());
         while let Some(address) = state.free_address(&[3; 16], |address| taken.contains(address)) {
             assert!(genesis.admits(address));
             assert!(taken.insert(address), "{address} was given twice");

@@ -70,7 +70,7 @@ pub fn found(node: &Node, settings: &Settings) -> Result<VersionedGenesis> {
     let data = founding::data(node)?;
     std::fs::create_dir_all(&data)?;
     Wal::found(&data.join(WAL))?;
-    let (store, state) = Disk::open_versioned(&data.join(LEDGER), &genesis)?;
+    let (store, state) = Disk::open(&data.join(LEDGER), &genesis)?;
     let mut chain = Chain { store, state, validator: founding::key(node)?, keys: (0..OTHERS).map(key).collect() };
     for first in (0..CONTAINERS).step_by(BLOCK) {
         let registrations = (first..CONTAINERS).take(BLOCK).map(|n| chain.register(n)).collect::<Result<_>>()?;

@@ -53,13 +53,13 @@ pub struct Audit {
 pub fn measure(dir: &Path, blocks: u64) -> Result<(CatchUp, Kept)> {
     eprintln!("bench: catching up with {blocks} blocks");
     let Founded { nodes, genesis, .. } = founding::found(dir, 4)?;
-    let empty = resident_without_blocks(&nodes)?;
+    let empty = resident_without_blocks(&dir.join("new"))?;
     let mut forge = Forge::of(&genesis, nodes.iter().map(founding::key).collect::<Result<_>>()?);
     let (bytes, signatures) = forge_into(&nodes[1], &mut forge, blocks)?;
     for other in &nodes[2..] {
-        let (from, to) = (founding::data(&nodes[1])?.join(LEDGER), founding::data(other)?);
-        godwit_os::disk::remove_tree(to.join(LEDGER)).context("drop an empty ledger")?;
-        run(std::process::Command::new("cp").arg("-r").arg(from).arg(&to))?;
+        let (from, to) = (founding::data(&nodes[1])?, founding::data(other)?);
+        std::fs::create_dir_all(&to).context("create a data directory")?;
+        run(std::process::Command::new("cp").arg("-r").args([LEDGER, WAL].map(|name| from.join(name))).arg(&to))?;
     }
     nodes.iter().try_for_each(Node::start)?;
     let seconds = caught_up(&nodes[0], blocks)?;
@@ -72,9 +72,9 @@ pub fn measure(dir: &Path, blocks: u64) -> Result<(CatchUp, Kept)> {
     Ok((catch_up, kept))
 }
 
-/// Their memory when they agree, and nothing has happened yet. Leaves empty ledgers behind.
-fn resident_without_blocks(nodes: &[Node]) -> Result<f64> {
-    let mesh = founding::start(nodes.to_vec())?;
+/// The memory of the validators of a new mesh. It is another mesh, because sites commit blocks of their own at their start.
+fn resident_without_blocks(dir: &Path) -> Result<f64> {
+    let mesh = founding::start(founding::found(dir, 4)?.nodes)?;
     let resident = founding::resident_mb(&mesh.nodes)?;
     founding::stop(&mesh)?;
     Ok(resident)
@@ -84,6 +84,7 @@ fn resident_without_blocks(nodes: &[Node]) -> Result<f64> {
 pub fn forge_into(node: &Node, forge: &mut Forge, blocks: u64) -> Result<(u64, usize)> {
     let data = founding::data(node)?;
     let ledger = data.join(LEDGER);
+    std::fs::create_dir_all(&ledger).context("create a data directory")?;
     godwit_os::disk::remove_tree(&ledger).context("drop an empty ledger")?;
     Wal::found(&data.join(WAL))?;
     let (mut store, _) = Disk::open(&ledger, forge.genesis())?;
@@ -131,7 +132,7 @@ pub fn audit(signatures: usize, records_per_block: usize) -> Result<Audit> {
         blocks.push(Ok::<_, Infallible>(encode(&committed).context("encode a block")?));
     }
     let begun = Instant::now();
-    let report = Auditor::new(forge.genesis())?.run(blocks, &mut |_| {})?;
+    let report = Auditor::founded(forge.genesis())?.run(blocks, &mut |_| {})?;
     let seconds = begun.elapsed().as_secs_f64();
     #[allow(clippy::cast_precision_loss)] // far below 2^53
     let (checked, height) = (report.signatures as f64, report.height.0 as f64);

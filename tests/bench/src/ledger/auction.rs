@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use godwit_ledger::genesis::Genesis;
+use godwit_ledger::genesis::VersionedGenesis;
 use godwit_ledger::record::record_id;
 use godwit_ledger::rules::{validate, verify_records};
 use godwit_ledger::state::State;
@@ -49,11 +49,11 @@ struct Follower<'a> {
     answers: usize,
 }
 
-pub async fn measure(writer: &mut Writer, genesis: &Genesis, runs: usize) -> Result<Auctions> {
+pub async fn measure(writer: &mut Writer, genesis: &VersionedGenesis, runs: usize) -> Result<Auctions> {
     let validators = writer.validators().to_vec();
     let mut named = validators[..validators.len().min(MAX_NAMED - 1)].to_vec();
     named.push(writer.author(BIDDER));
-    let mut follower = Follower { writer, state: State::genesis(genesis), answers: 0 };
+    let mut follower = Follower { writer, state: State::founded(genesis), answers: 0 };
     let register = follower.writer.sign(SOURCE, words::register(0))?;
     follower.writer.say(&register).await?;
     follower.until(|event| matches!(event, Event::Registered { .. })).await.context("a container is registered")?;

@@ -42,9 +42,13 @@ struct Bench {
 pub fn measure(validators: usize, records: usize) -> Result<Core> {
     let keys = forge::keys(u8::try_from(validators)?);
     let genesis = forge::genesis(&keys);
-    let state = State::genesis(&genesis);
-    let mut bench =
-        Bench { replicas: Vec::new(), words: VecDeque::new(), now: genesis.founded.after(Millis(1000)), committed: 0 };
+    let state = State::founded(&genesis);
+    let mut bench = Bench {
+        replicas: Vec::new(),
+        words: VecDeque::new(),
+        now: genesis.body.founded.after(Millis(1000)),
+        committed: 0,
+    };
     for key in &keys {
         let replica = Replica::new(Config::new(key.clone()), state.clone(), &[])?;
         bench.replicas.push((key.verifying_key().into(), replica));

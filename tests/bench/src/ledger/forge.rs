@@ -6,7 +6,7 @@
 use anyhow::{Context, Result, ensure};
 use ed25519_dalek::SigningKey;
 use godwit_ledger::block::{Block, Certificate, Committed, precommit_bytes};
-use godwit_ledger::genesis::Genesis;
+use godwit_ledger::genesis::{Genesis, VersionedGenesis};
 use godwit_ledger::record::{Record, VerifiedRecord, record_id};
 use godwit_ledger::replica::Commit;
 use godwit_ledger::rules::build;
@@ -14,6 +14,7 @@ use godwit_ledger::state::State;
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::record::membership::Role;
 use godwit_protocol::signed::sign_bytes;
+use godwit_protocol::version::NEWEST_RULES;
 use godwit_protocol::{Message, Millis, OfferId, Signed, SiteId, Time};
 
 use super::words::{self, NETWORK, PREFIX};
@@ -24,6 +25,7 @@ const CONTAINERS: u32 = 25;
 const STEP: Millis = Millis(10);
 
 pub struct Forge {
+    genesis: VersionedGenesis,
     state: State,
     keys: Vec<SigningKey>,
     now: Time,
@@ -34,18 +36,19 @@ pub struct Forge {
 }
 
 /// A founding document of validators with these keys.
-pub fn genesis(keys: &[SigningKey]) -> Genesis {
+pub fn genesis(keys: &[SigningKey]) -> VersionedGenesis {
     let member = |key: &SigningKey| words::member(key.verifying_key().into(), Role::Validator, "forged");
     let mut members: Vec<_> = keys.iter().map(member).collect();
     members.sort_by_key(|member| member.site);
-    Genesis {
+    let body = Genesis {
         name: Text::clipped("bench"),
         founded: Time(1_000_000),
         network: NETWORK,
         prefix: PREFIX,
         clock_bound_ms: 500,
         members: List::first(members),
-    }
+    };
+    VersionedGenesis { rules: NEWEST_RULES, body }
 }
 
 /// Keys that nobody keeps secret.
@@ -61,10 +64,11 @@ impl Forge {
     }
 
     /// Of a mesh whose validators have these keys.
-    pub fn of(genesis: &Genesis, keys: Vec<SigningKey>) -> Self {
+    pub fn of(genesis: &VersionedGenesis, keys: Vec<SigningKey>) -> Self {
         Self {
-            state: State::genesis(genesis),
-            now: genesis.founded.after(Millis(1000)),
+            genesis: genesis.clone(),
+            state: State::founded(genesis),
+            now: genesis.body.founded.after(Millis(1000)),
             sequences: vec![0; keys.len()],
             keys,
             waiting: Vec::new(),
@@ -72,8 +76,8 @@ impl Forge {
         }
     }
 
-    pub fn genesis(&self) -> &Genesis {
-        self.state.founding()
+    pub const fn genesis(&self) -> &VersionedGenesis {
+        &self.genesis
     }
 
     #[cfg(test)]
@@ -162,7 +166,7 @@ mod tests {
         let blocks: Vec<Committed> = (0..260).map(|_| forge.commit(7).expect("by the rules").committed).collect();
         let signatures: usize = blocks.iter().map(Forge::signatures).sum();
         let stored = blocks.iter().map(|block| Ok::<_, Infallible>(encode(block).expect("small")));
-        let auditor = Auditor::new(forge.genesis()).expect("a genesis");
+        let auditor = Auditor::founded(forge.genesis()).expect("a genesis");
         let report = auditor.run(stored, &mut |_| {}).expect("an honest ledger");
         assert_eq!((report.height.0, report.signatures), (260, signatures as u64));
         assert!(forge.state().containers().count() == 25 && forge.state().offers().count() <= 25);

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use ed25519_dalek::SigningKey;
-use godwit_ledger::genesis::Genesis;
+use godwit_ledger::genesis::VersionedGenesis;
 use godwit_protocol::record::membership::Role;
 use godwit_tests::genesis::{self, Settings};
 use godwit_tests::wait::LONG;
@@ -21,7 +21,7 @@ const TICK_MS: u64 = 10;
 /// A mesh, its founding document, and the writers' keys.
 pub struct Founded {
     pub nodes: Vec<Node>,
-    pub genesis: Genesis,
+    pub genesis: VersionedGenesis,
     pub writers: Vec<SigningKey>,
 }
 
@@ -41,10 +41,8 @@ pub fn found(dir: &Path, validators: usize) -> Result<Founded> {
     let node = |n: usize| Node::here(&format!("n{n}"), &dir.join(n.to_string()));
     let nodes = (1..=validators).map(node).collect::<Result<Vec<_>>>()?;
     let (writers, guests) = writers(WRITERS)?;
-    // The benchmark writes and forges records of rules 1. `scale` measures the newest rules.
-    genesis::found_with(&nodes, &guests, &["--network", RANGE, "--rules", "1"], &Settings::for_bench())?;
-    let genesis =
-        godwit_config::storage::genesis::load(Path::new(&nodes[0].genesis())).context("read the genesis")?.body;
+    genesis::found_with(&nodes, &guests, &["--network", RANGE], &Settings::for_bench())?;
+    let genesis = godwit_config::storage::genesis::load(Path::new(&nodes[0].genesis())).context("read the genesis")?;
     Ok(Founded { nodes, genesis, writers })
 }
 

@@ -113,7 +113,7 @@ pub fn saturation() -> Result<Saturation> {
 async fn loads(dir: &Path, validators: usize, in_flight: &[usize], amount: Amount) -> Result<Vec<Loaded>> {
     let Founded { nodes, genesis, writers } = founding::found(dir, validators)?;
     let mesh = founding::start(nodes)?;
-    let mut writer = Writer::connect(genesis.mesh(), &genesis, writers).await?;
+    let mut writer = Writer::connect(&genesis, writers).await?;
     let (mut first, mut all) = (0, Vec::new());
     for &in_flight in in_flight {
         eprintln!("bench: {validators} validators, {in_flight} records under way");
@@ -135,7 +135,7 @@ async fn auctions(dir: &Path, validators: usize, amount: Amount, ledger: &mut Le
     eprintln!("bench: {validators} validators, {} auctions", amount.auctions);
     let Founded { nodes, genesis, writers } = founding::found(dir, validators)?;
     let mesh = founding::start(nodes)?;
-    let mut writer = Writer::connect(genesis.mesh(), &genesis, writers).await?;
+    let mut writer = Writer::connect(&genesis, writers).await?;
     let auctions = auction::measure(&mut writer, &genesis, amount.auctions).await.map_err(|why| mesh.explained(why))?;
     eprintln!("bench: offer to award {:.1} ms (99 %: {:.1})", auctions.award_ms.p50, auctions.award_ms.p99);
     ledger.auctions.push(auctions);

@@ -11,7 +11,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use anyhow::{Context, Result, bail};
 use ed25519_dalek::SigningKey;
 use godwit_ledger::block::{Committed, Height};
-use godwit_ledger::genesis::Genesis;
+use godwit_ledger::genesis::VersionedGenesis;
 use godwit_ledger::record::{Record, SignedRecord, VerifiedRecord};
 use godwit_ledger::replica::{LedgerMessage, MAX_RECORDS_SENT};
 use godwit_net::{Endpoint, MemberInfo, MemberSet, NetConfig, NetEvent};
@@ -81,12 +81,12 @@ impl Chain {
 
 impl Writer {
     /// Connects, as the member of the first key, to all validators of a mesh that is up.
-    pub async fn connect(mesh: MeshId, genesis: &Genesis, keys: Vec<SigningKey>) -> Result<Self> {
-        let key = keys.first().context("a writer without a key")?.clone();
+    pub async fn connect(genesis: &VersionedGenesis, keys: Vec<SigningKey>) -> Result<Self> {
+        let (mesh, key) = (genesis.mesh(), keys.first().context("a writer without a key")?.clone());
         let config =
             NetConfig { key, mesh, listen: Vec::new(), peers: Vec::new(), mdns: false, reach: Default::default() };
         let (net, events) = Endpoint::start(config).context("start the load's network")?;
-        let all = genesis.members.iter().filter(|member| member.role == Role::Validator);
+        let all = genesis.body.members.iter().filter(|member| member.role == Role::Validator);
         let validators: Vec<SiteId> = all.clone().map(|member| member.site).collect();
         let members: MemberSet = all
             .map(|member| {

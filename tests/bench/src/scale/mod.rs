@@ -110,8 +110,8 @@ struct Started {
 impl Started {
     fn new(dir: &Path, validators: usize, sites: usize, writers: u8, baseline: Option<&Path>) -> Result<Self> {
         let (keys, guests) = founding::writers(writers)?;
-        // Every release has rules 2.
-        let rules: &[&str] = if baseline.is_some() { &["--rules", "2"] } else { &[] };
+        // The last release has rules 5.
+        let rules: &[&str] = if baseline.is_some() { &["--rules", "5"] } else { &[] };
         let mut mesh = large::found(dir, validators, sites, &guests, &[&["--network", RANGE], rules].concat())?;
         for (number, node) in (1..).zip(&mut mesh.nodes) {
             // Sites of one network probe their direct routes, and on loopback every site would answer each probe.
@@ -129,7 +129,7 @@ impl Started {
     async fn writer(&self) -> Result<Writer> {
         let genesis =
             godwit_config::storage::genesis::load(self.mesh.node(1).genesis().as_ref()).context("read the genesis")?;
-        let mut writer = Writer::connect(genesis.mesh(), &genesis.body, self.keys.clone()).await?;
+        let mut writer = Writer::connect(&genesis, self.keys.clone()).await?;
         if godwit_ledger::state::State::founded(&genesis).neighbourhood_bound().is_some() {
             writer.subscribe();
         }

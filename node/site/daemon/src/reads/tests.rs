@@ -48,7 +48,7 @@ impl Fixture {
     fn new() -> Self {
         let (mut mesh, directory) = (Mesh::founded_at(NEWEST_RULES), tempfile::tempdir().unwrap());
         let genesis = VersionedGenesis { rules: NEWEST_RULES, body: mesh.genesis.clone() };
-        let (store, state) = Disk::open_versioned(directory.path(), &genesis).unwrap();
+        let (store, state) = Disk::open(directory.path(), &genesis).unwrap();
         let offer = mesh.received(1);
         mesh.say(1, done(offer));
         for (n, tenant) in [(2, "acme"), (3, "zenith")] {

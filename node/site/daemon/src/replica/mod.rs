@@ -145,7 +145,7 @@ impl Ledger {
         if !ledger.exists() {
             Wal::found(&wal)?;
         }
-        let (store, state) = Disk::open_versioned(&ledger, founding)?;
+        let (store, state) = Disk::open(&ledger, founding)?;
         let integrity = Integrity::check(data, state.height())?;
         let key = current_key(&config.key, &state)?;
         let log = Wal::open(&wal, |entry| replica::is_over(entry, state.height()))?;

@@ -29,7 +29,7 @@ struct Site {
 impl Site {
     fn with_blocks(count: u64) -> Self {
         let (mut mesh, data) = (Mesh::new(), tempfile::tempdir().unwrap());
-        let (mut store, _) = Disk::open(&data.path().join(LEDGER), &mesh.genesis).unwrap();
+        let (mut store, _) = Disk::open(&data.path().join(LEDGER), &mesh.versioned()).unwrap();
         for sequence in 1..=count {
             let (register, now) = (register(1), mesh.state.time().after(Millis(1)));
             let retire = Message::Retire(Retire { container: register.container });
@@ -101,7 +101,7 @@ fn a_member_keeps_what_no_archive_has_yet_also_beyond_its_limit_and_then_frees_t
     assert!(before > 1 << 20 && retention.size() <= 1 << 20, "{before} became {}", retention.size());
     let Site { mesh, store, data } = member;
     drop(store);
-    assert_eq!(Disk::open(&data.path().join(LEDGER), &mesh.genesis).unwrap().1.root(), mesh.state.root());
+    assert_eq!(Disk::open(&data.path().join(LEDGER), &mesh.versioned()).unwrap().1.root(), mesh.state.root());
 }
 
 #[test]
@@ -134,7 +134,7 @@ fn an_archive_deletes_only_what_its_store_has_and_the_two_verify_from_the_genesi
     }
     let reader = archive.store.archive();
     let rest = reader.raw(Height(blocks.len() as u64 + 1));
-    assert_eq!(audit(&archive.mesh.genesis, blocks.into_iter().map(Ok).chain(rest)).unwrap().height, Height(LONG));
+    assert_eq!(audit(&archive.mesh.versioned(), blocks.into_iter().map(Ok).chain(rest)).unwrap().height, Height(LONG));
 
     assert_eq!(retention.choose_store(&[]).unwrap(), None);
     assert!(!retention.is_whole() && notes(&retention).contains("lacks the blocks 1 to"));
@@ -276,7 +276,7 @@ fn an_archive_that_must_take_a_snapshot_first_sets_its_blocks_aside() {
     let aside = fs::read_dir(archive.data.path().join(ASIDE)).unwrap().next().unwrap().unwrap().path();
     assert!((given_up.first, given_up.last) == (1, 5000) && given_up.why.contains(aside.to_str().unwrap()));
     let copy = Archive::open(&aside.join(LEDGER)).unwrap();
-    assert_eq!(audit(&archive.mesh.genesis, copy.raw(Height(1))).unwrap().height, Height(10));
+    assert_eq!(audit(&archive.mesh.versioned(), copy.raw(Height(1))).unwrap().height, Height(10));
 }
 
 #[test]
