@@ -33,7 +33,25 @@ fn volumes(node: &Node) -> Result<Vec<Value>> {
 
 pub(super) fn apply_journal(home: &Node) -> Result<()> {
     home.site().shell(IMPORT_BUSYBOX)?;
+    home.kubectl("create secret generic claims --from-literal password=old")?;
     home.apply(&include_str!("claims.yaml"))
+}
+
+pub(super) fn rotate_password(mesh: &Mesh) -> Result<()> {
+    has_journal(mesh, "start")?;
+    mesh.node(1).kubectl(r#"patch secret claims -p '{"stringData":{"password":"new"}}'"#).map(drop)
+}
+
+pub(super) fn old_password_is_reported(mesh: &Mesh) -> Result<()> {
+    let (home, problem) = (mesh.node(1), "runs with old values of the Secret claims");
+    mesh.has_event(home, POD, problem)?;
+    super::refusal(home.show(&["health"]), &format!("the Pod default/{POD} {problem}"))
+}
+
+pub(super) fn has_new_password(home: &Node) -> Result<()> {
+    let password = inside(home, "echo $password")?;
+    ensure!(password == "new", "the password is `{password}`");
+    Ok(())
 }
 
 fn has_journal(mesh: &Mesh, expected: &str) -> Result<()> {

@@ -18,6 +18,7 @@ spec:
         - name: main
           image: busybox:1
           command: [sh, -c, "trap 'echo stop >>/data/journal; exit' TERM; while :; do sleep 1d & wait; done"]
+          envFrom: [{ secretRef: { name: claims } }]
           volumeMounts: [{ name: data, mountPath: /data }]
   volumeClaimTemplates:
     - metadata: { name: data }

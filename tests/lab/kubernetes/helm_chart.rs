@@ -32,6 +32,7 @@ fn the_chart_of_helm_create_scales_moves_rolls_out_and_leaves_nothing() -> Resul
     )?;
     home.kubectl("scale deployment web --replicas 2")?;
     let first = names(&mesh.ready_pods(home, SELECTOR, 2)?);
+    super::claims::rotate_password(&mesh)?;
 
     let service = home.api("services/web")?["spec"]["clusterIP"].as_str().context("no address")?.to_owned();
     run(home.site().lab().backbone("ip").args(["route", "add", &service, "via", &home.site().address()]))?;
@@ -78,7 +79,9 @@ fn the_chart_of_helm_create_scales_moves_rolls_out_and_leaves_nothing() -> Resul
     drop(client);
 
     home.kubectl("rollout restart deployment web")?;
+    super::claims::old_password_is_reported(&mesh)?;
     super::claims::a_successor_has_the_writes_from_abroad(&mesh)?;
+    super::claims::has_new_password(home)?;
     home.kubectl(&format!("rollout status deployment web --timeout {}s", LONG.as_secs()))?;
     let second = names(&mesh.ready_pods(home, SELECTOR, 2)?);
     ensure!(first.iter().all(|old| !second.contains(old) && home.container(old).is_err()), "{first:?} then {second:?}");

@@ -81,8 +81,8 @@ pub(super) struct SiteContext {
     pub sleep_troubles: Mutex<BTreeMap<ContainerId, (String, Option<String>)>>,
     /// The work that keeps each container awake beyond its `--sleep-after`.
     pub awake_because: Mutex<BTreeMap<ContainerId, String>>,
-    /// The stand-ins that run with more access than their NetworkPolicies allow, by uid. Only the cluster's keeper knows them.
-    pub unenforced_policies: Mutex<BTreeMap<String, godwit_api::view::Problem>>,
+    /// The stand-ins that run with too much access or with old values, by uid and reason. Only the cluster's keeper knows them.
+    pub unenforced_policies: Mutex<BTreeMap<(String, &'static str), godwit_api::view::Problem>>,
     pub waiting_revisions: super::waiting_revisions::WaitingRevisions,
 }
 

@@ -5,6 +5,7 @@
 //!
 //! Invariant: no value appears in a worker Pod, an error or `Debug`. No token of a service account and no registry login is resolved.
 
+mod changes;
 mod downward;
 mod environment;
 mod logins;

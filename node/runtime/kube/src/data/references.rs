@@ -46,12 +46,27 @@ impl fmt::Display for Reference {
 }
 
 impl Template {
+    /// The objects and keys that it names.
     pub(crate) fn references(&self) -> BTreeSet<Reference> {
+        let mut all = self.used_values();
+        for projection in self.spec.volumes.iter().flatten().flat_map(projections) {
+            if let Projection::Object(object, _) = projection {
+                all.insert(object);
+            }
+        }
+        all
+    }
+
+    /// The keys whose values its container gets. A reference without a key stands for all keys of its object.
+    pub(super) fn used_values(&self) -> BTreeSet<Reference> {
         let (container, mut all) = (self.container(), BTreeSet::new());
         for projection in self.spec.volumes.iter().flatten().flat_map(projections) {
-            if let Projection::Object(object, items) = projection {
-                all.extend(items.iter().map(|item| object.clone().with_key(&item.key)));
-                all.insert(object);
+            match projection {
+                Projection::Object(object, []) => all.extend([object]),
+                Projection::Object(object, items) => {
+                    all.extend(items.iter().map(|item| object.clone().with_key(&item.key)));
+                }
+                Projection::Downward(_) | Projection::Token(_) => {}
             }
         }
         all.extend(container.env_from.iter().flatten().filter_map(Reference::of_env_from));

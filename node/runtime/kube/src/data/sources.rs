@@ -26,6 +26,8 @@ pub(super) struct SourceObject {
     pub data: BTreeMap<String, Vec<u8>>,
     /// The keys that `envFrom` leaves out.
     pub binary_data: BTreeMap<String, Vec<u8>>,
+    /// A Secret's uid, for the digest of its values.
+    pub salt: String,
 }
 
 /// A stand-in, and the objects of its cluster from which its containers get their data.
@@ -46,32 +48,35 @@ impl Cluster {
     /// # Errors
     /// [`Error`]. A missing object is none.
     pub async fn data_sources(&self, stand_in: &StandIn, members: &[Template]) -> Result<DataSources, Error> {
-        let (namespace, Pod { metadata, spec, .. }) = (stand_in.namespace(), stand_in.pod.clone());
-        let spec = spec.unwrap_or_default();
+        let named = self.named_sources(stand_in, members).await?;
+        let services_in = |namespace: &str| Api::<Service>::namespaced(self.client.clone(), namespace);
+        let mut services = Vec::from_iter(answer(services_in("default").get_opt("kubernetes")).await?);
+        if named.spec.enable_service_links != Some(false) {
+            services.extend(answer(services_in(stand_in.namespace()).list(&ListParams::default())).await?);
+        }
+        let node = answer(self.nodes().get(&self.node)).await?;
+        Ok(DataSources {
+            service_links: services.iter().flat_map(service_links::variables).collect(),
+            allocatable: node.status.and_then(|status| status.allocatable).unwrap_or_default(),
+            read_at_s: UNIX_EPOCH.elapsed().unwrap_or_default().as_secs().try_into().unwrap_or(u32::MAX),
+            ..named
+        })
+    }
+
+    /// The stand-in with its ConfigMaps and Secrets, and without the Services and the Node.
+    pub(super) async fn named_sources(&self, stand_in: &StandIn, members: &[Template]) -> Result<DataSources, Error> {
         let names = object_names(members);
         if names.len() > OBJECTS_MAX {
             return Err(Error::Refused(format!("a Pod may name at most {OBJECTS_MAX} ConfigMaps and Secrets")));
         }
         let mut objects = BTreeMap::new();
         for (is_secret, name) in names {
-            if let Some(object) = self.source_object(namespace, is_secret, &name).await? {
+            if let Some(object) = self.source_object(stand_in.namespace(), is_secret, &name).await? {
                 objects.insert((is_secret, name), object);
             }
         }
-        let services_in = |namespace: &str| Api::<Service>::namespaced(self.client.clone(), namespace);
-        let mut services = Vec::from_iter(answer(services_in("default").get_opt("kubernetes")).await?);
-        if spec.enable_service_links != Some(false) {
-            services.extend(answer(services_in(namespace).list(&ListParams::default())).await?);
-        }
-        let node = answer(self.nodes().get(&self.node)).await?;
-        Ok(DataSources {
-            metadata,
-            spec,
-            objects,
-            service_links: services.iter().flat_map(service_links::variables).collect(),
-            allocatable: node.status.and_then(|status| status.allocatable).unwrap_or_default(),
-            read_at_s: UNIX_EPOCH.elapsed().unwrap_or_default().as_secs().try_into().unwrap_or(u32::MAX),
-        })
+        let Pod { metadata, spec, .. } = stand_in.pod.clone();
+        Ok(DataSources { metadata, spec: spec.unwrap_or_default(), objects, ..DataSources::default() })
     }
 
     pub(super) async fn source_object(
@@ -88,12 +93,13 @@ impl Cluster {
         }
         if is_secret {
             let found = answer(Api::<Secret>::namespaced(self.client.clone(), namespace).get_opt(name)).await?;
-            return Ok(found.map(|secret| SourceObject { data: bytes(secret.data), binary_data: BTreeMap::new() }));
+            return Ok(found.map(|secret| SourceObject { data: bytes(secret.data), binary_data: BTreeMap::new(), salt: secret.metadata.uid.unwrap_or_default() }));
         }
         let found = answer(Api::<ConfigMap>::namespaced(self.client.clone(), namespace).get_opt(name)).await?;
         Ok(found.map(|map| SourceObject {
             data: map.data.into_iter().flatten().map(|(key, text)| (key, text.into_bytes())).collect(),
             binary_data: bytes(map.binary_data),
+            salt: String::new(),
         }))
     }
 }

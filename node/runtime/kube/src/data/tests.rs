@@ -86,6 +86,28 @@ fn a_worker_pod_names_nothing_of_its_cluster_but_its_account_at_home() {
 }
 
 #[test]
+fn only_a_value_that_the_pod_has_counts_as_changed() {
+    let mut spec = spec();
+    spec["containers"][0]["envFrom"] = json!([]);
+    let members = [Template::parse(&json!({ "spec": spec }).to_string()).unwrap()];
+    let sources = |salt: &str, password: &str, unused: &str, app: &str| {
+        let data = [("password".to_owned(), Vec::from(password)), ("unused".to_owned(), Vec::from(unused))].into();
+        let secret = SourceObject { data, salt: salt.to_owned(), ..SourceObject::default() };
+        DataSources {
+            metadata: serde_json::from_value(json!({ "labels": { "app": app } })).unwrap(),
+            objects: [((true, "keys".to_owned()), secret)].into(),
+            ..DataSources::default()
+        }
+    };
+    let recorded = sources("uid", "old", "a", "web").digests(&members);
+    let changed = |now: DataSources| now.changed_since(&recorded, &members).join(",");
+    assert_eq!(changed(sources("uid", "old", "b", "web")), "");
+    assert_eq!(changed(sources("uid", "new", "a", "web")), "the Secret keys");
+    assert_eq!(changed(sources("uid", "old", "a", "db")), "its metadata.labels");
+    assert_ne!(sources("guess", "old", "a", "web").digests(&members), recorded);
+}
+
+#[test]
 fn only_known_names_are_expanded() {
     let variables = BTreeMap::from([("A".to_owned(), "$(A)1".to_owned())]);
     for (text, expected) in [

@@ -116,7 +116,7 @@ impl Controller {
         let present: Vec<String> = present.iter().map(|one| one.name.clone()).collect();
         let (this, object, cancelled) = (Arc::clone(self), object.clone(), work.cancelled.clone());
         work.spawn(self, async move {
-            this.supply(&object, &mut deploys).await?;
+            this.supply(&object, &mut deploys, !present.is_empty()).await?;
             this.attach_claims(&object, &mut deploys).await?;
             deploys.retain(|deploy| deploy.name.as_ref().is_none_or(|name| !present.contains(&name.to_string())));
             for deploy in deploys {

@@ -12,8 +12,8 @@ mod first_node;
 mod kubelet;
 mod local_services;
 mod members;
+mod outdated;
 mod pod_status;
-mod policies;
 mod reconcile;
 mod stand_ins;
 mod status;
@@ -158,7 +158,7 @@ impl Node {
         });
         let ((requests, receiver), marker) = (watch::channel(NodeRequests::default()), data.join(CORDONED));
         controller.stand_for_election();
-        controller.warn_of_policies();
+        controller.warn_of_outdated_pods();
         controller.warn_of_local_services();
         controller.follow_taints();
         controller.follow_node(requests, marker);
