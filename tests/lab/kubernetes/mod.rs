@@ -136,7 +136,8 @@ fn files_travel_secrets_are_the_targets_and_what_cannot_move_is_refused_before_t
         .iter()
         .try_for_each(|node| node.kubectl("create configmap settings --from-literal mode=fast").map(drop))?;
     let script = "echo started; for at in /tmp /disk /memory /dev/shm; do echo kept >>$at/mark; done; \
-        until [ -e /memory/crash ]; do if [ -e /memory/hold ]; then exec 7</settings/mode; else exec 7<&-; fi; sleep 0.2; done; exit 3";
+        until [ -e /memory/crash ]; do if [ -e /memory/hold ]; then exec 7</settings/mode; else exec 7<&-; fi; sleep 0.2; done; \
+        rm /memory/crash; exit 3";
     let object = shell("files", script);
 
     let with = |path: &str, key: &str, value: Value| {
@@ -208,7 +209,8 @@ fn files_travel_secrets_are_the_targets_and_what_cannot_move_is_refused_before_t
         ensure!(home.line("files")?["restarts"] == 1 && home.show(&["logs", "files"])? == "started\nstarted\n");
         Ok(())
     })?;
-    ensure!(inside(marks)? == "kept kept kept kept kept kept");
+    ensure!(inside("cat /tmp/mark /disk/mark /dev/shm/mark")? == "kept kept kept kept kept");
+    ensure!(inside("cat /memory/mark")? == "kept kept", "the restart has emptied the emptyDir in memory");
     target.kubectl("delete mobilepod files --timeout 1m")?;
     mesh.shows(home, "files", "state", "Removed")?;
 

@@ -49,11 +49,12 @@ impl Cluster {
         }
     }
 
-    /// Refuses a worker Pod that a policy selects. That of a basic `MobilePod` is refused only where nothing could reach it.
+    /// Refuses a worker Pod that a policy selects. That of a container whose stored specification is of no Pod's member is refused
+    /// only where nothing could reach it, so that it moves where it could at its start.
     ///
     /// # Errors
     /// [`Error::Refused`] names the policy.
-    pub async fn check_worker_policies(&self, plan: &PodPlan, is_basic: bool) -> Result<(), Error> {
+    pub async fn check_worker_policies(&self, plan: &PodPlan, is_member: bool) -> Result<(), Error> {
         let (namespace, labels) = (&plan.name.namespace, plan.pod(&self.node, None).metadata.labels);
         let policies = match self.policies_selecting(namespace, &labels.unwrap_or_default()).await {
             // Earlier charts do not let a site list policies.
@@ -62,10 +63,10 @@ impl Cluster {
         };
         let harm = if deny_all_ingress(&policies) && self.has_k3s_policies().await? {
             "would make k3s reject the mesh's packets"
-        } else if is_basic {
-            return Ok(());
-        } else {
+        } else if is_member {
             "cannot be enforced for a Pod that moves"
+        } else {
+            return Ok(());
         };
         let problem = format!("{harm}: add {{key: {CONTAINER_LABEL}, operator: DoesNotExist}} to its podSelector");
         self.refuse_policies(namespace, &policies, &problem).await

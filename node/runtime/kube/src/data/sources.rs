@@ -93,7 +93,11 @@ impl Cluster {
         }
         if is_secret {
             let found = answer(Api::<Secret>::namespaced(self.client.clone(), namespace).get_opt(name)).await?;
-            return Ok(found.map(|secret| SourceObject { data: bytes(secret.data), binary_data: BTreeMap::new(), salt: secret.metadata.uid.unwrap_or_default() }));
+            return Ok(found.map(|secret| SourceObject {
+                data: bytes(secret.data),
+                binary_data: BTreeMap::new(),
+                salt: secret.metadata.uid.unwrap_or_default(),
+            }));
         }
         let found = answer(Api::<ConfigMap>::namespaced(self.client.clone(), namespace).get_opt(name)).await?;
         Ok(found.map(|map| SourceObject {

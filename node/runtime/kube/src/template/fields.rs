@@ -10,15 +10,13 @@ use serde_json::{Value, json};
 /// The set of fields that a template may have. Each includes the one before it.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Scope {
-    /// The fields that a site without rules 3 knows.
-    Basic,
     /// The fields that travel with a container.
     Member,
     /// The fields of a whole Pod.
     Pod,
 }
 
-const BASIC: &[&str] = &[
+const MEMBER: &[&str] = &[
     "metadata.annotations",
     "metadata.labels",
     "spec.automountServiceAccountToken",
@@ -28,10 +26,17 @@ const BASIC: &[&str] = &[
     "spec.containers.envFrom",
     "spec.containers.image",
     "spec.containers.imagePullPolicy",
+    "spec.containers.lifecycle.preStop.exec",
+    "spec.containers.lifecycle.preStop.httpGet.httpHeaders",
+    "spec.containers.lifecycle.preStop.httpGet.path",
+    "spec.containers.lifecycle.preStop.httpGet.port",
+    "spec.containers.lifecycle.preStop.httpGet.scheme",
+    "spec.containers.lifecycle.preStop.sleep",
     "spec.containers.name",
     "spec.containers.ports.containerPort",
     "spec.containers.ports.name",
     "spec.containers.ports.protocol",
+    "spec.containers.readinessProbe.exec",
     "spec.containers.readinessProbe.failureThreshold",
     "spec.containers.readinessProbe.grpc",
     "spec.containers.readinessProbe.httpGet.httpHeaders",
@@ -42,6 +47,7 @@ const BASIC: &[&str] = &[
     "spec.containers.readinessProbe.periodSeconds",
     "spec.containers.readinessProbe.successThreshold",
     "spec.containers.readinessProbe.tcpSocket.port",
+    "spec.containers.readinessProbe.terminationGracePeriodSeconds",
     "spec.containers.readinessProbe.timeoutSeconds",
     "spec.containers.resources.limits",
     "spec.containers.resources.requests",
@@ -58,52 +64,41 @@ const BASIC: &[&str] = &[
     "spec.containers.volumeMounts.name",
     "spec.containers.volumeMounts.readOnly",
     "spec.containers.volumeMounts.subPath",
+    "spec.containers.volumeMounts.subPathExpr",
     "spec.containers.workingDir",
     "spec.dnsConfig",
     "spec.dnsPolicy",
     "spec.enableServiceLinks",
     "spec.hostAliases",
     "spec.hostname",
+    "spec.imagePullSecrets",
     "spec.priorityClassName",
     "spec.restartPolicy",
+    "spec.securityContext.fsGroup",
+    "spec.securityContext.fsGroupChangePolicy",
     "spec.securityContext.runAsGroup",
     "spec.securityContext.runAsNonRoot",
     "spec.securityContext.runAsUser",
     "spec.securityContext.seccompProfile.type",
     "spec.securityContext.supplementalGroups",
+    "spec.securityContext.supplementalGroupsPolicy",
+    "spec.securityContext.sysctls",
     "spec.serviceAccountName",
+    "spec.setHostnameAsFQDN",
+    "spec.subdomain",
     "spec.terminationGracePeriodSeconds",
     "spec.tolerations",
     "spec.volumes.configMap",
+    "spec.volumes.downwardAPI",
     "spec.volumes.emptyDir",
     "spec.volumes.name",
-    "spec.volumes.secret",
-];
-
-const MEMBER: &[&str] = &[
-    "spec.containers.lifecycle.preStop.exec",
-    "spec.containers.lifecycle.preStop.httpGet.httpHeaders",
-    "spec.containers.lifecycle.preStop.httpGet.path",
-    "spec.containers.lifecycle.preStop.httpGet.port",
-    "spec.containers.lifecycle.preStop.httpGet.scheme",
-    "spec.containers.lifecycle.preStop.sleep",
-    "spec.containers.readinessProbe.exec",
-    "spec.containers.readinessProbe.terminationGracePeriodSeconds",
-    "spec.containers.volumeMounts.subPathExpr",
-    "spec.imagePullSecrets",
-    "spec.securityContext.fsGroup",
-    "spec.securityContext.fsGroupChangePolicy",
-    "spec.securityContext.supplementalGroupsPolicy",
-    "spec.securityContext.sysctls",
-    "spec.setHostnameAsFQDN",
-    "spec.subdomain",
-    "spec.volumes.downwardAPI",
     "spec.volumes.persistentVolumeClaim",
     "spec.volumes.projected.defaultMode",
     "spec.volumes.projected.sources.configMap",
     "spec.volumes.projected.sources.downwardAPI",
     "spec.volumes.projected.sources.secret",
     "spec.volumes.projected.sources.serviceAccountToken",
+    "spec.volumes.secret",
 ];
 
 const POD: &[&str] = &[
@@ -192,9 +187,8 @@ pub(super) fn filter(template: &mut Value, scope: Scope) -> BTreeSet<String> {
 /// Filters the fields below `path`, and returns whether the field itself stays.
 fn keeps(value: &mut Value, path: &str, scope: Scope, refused: &mut BTreeSet<String>) -> bool {
     let (tables, aliases): (&[&[&str]], &[(&str, &str)]) = match scope {
-        Scope::Basic => (&[BASIC], &[]),
-        Scope::Member => (&[BASIC, MEMBER], &ALIASES[1..]),
-        Scope::Pod => (&[BASIC, MEMBER, POD], &ALIASES),
+        Scope::Member => (&[MEMBER], &ALIASES[1..]),
+        Scope::Pod => (&[MEMBER, POD], &ALIASES),
     };
     let listed = aliases.iter().fold(path.to_owned(), |path, (alias, name)| path.replace(alias, name));
     let name = path.rsplit('.').next().unwrap_or_default();

@@ -11,11 +11,11 @@ pub(crate) mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use k8s_openapi::api::core::v1::{Container, PodSpec, PodTemplateSpec, Volume, VolumeMount};
+use k8s_openapi::api::core::v1::{Container, PodSpec, PodTemplateSpec, Volume};
 use serde_json::{Value, json};
 
 use crate::node::{GPU, Resources};
-use crate::quantity::{thousandths, units};
+use crate::quantity::thousandths;
 use fields::Scope;
 pub use names::{is_dns_label, short_name};
 pub use placement::Placement;
@@ -51,17 +51,6 @@ pub struct Template {
     pub labels: BTreeMap<String, String>,
     pub(crate) annotations: BTreeMap<String, String>,
     pub(crate) spec: PodSpec,
-}
-
-/// A mount of an `emptyDir`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct EmptyDir {
-    /// Its path in the container.
-    pub path: String,
-    /// Whether its medium is memory.
-    pub is_in_memory: bool,
-    /// Its `sizeLimit` in bytes.
-    pub size: Option<u64>,
 }
 
 impl Template {
@@ -207,22 +196,6 @@ impl Template {
         let context = self.container().security_context.as_ref();
         let capabilities = context.and_then(|context| context.capabilities.clone()).unwrap_or_default();
         (capabilities.add.unwrap_or_default(), capabilities.drop.unwrap_or_default())
-    }
-
-    /// The mounts whose content travels.
-    #[must_use]
-    pub fn empty_dirs(&self) -> Vec<EmptyDir> {
-        let mounts = self.container().volume_mounts.iter().flatten();
-        let empty_dir = |mount: &VolumeMount| {
-            let source =
-                self.volume(&mount.name).filter(|volume| is_empty_dir(volume))?.empty_dir.clone().unwrap_or_default();
-            Some(EmptyDir {
-                path: mount.mount_path.trim_end_matches('/').to_owned(),
-                is_in_memory: source.medium.as_deref() == Some("Memory"),
-                size: source.size_limit.and_then(|size| units(&size.0)),
-            })
-        };
-        mounts.filter_map(empty_dir).collect()
     }
 
     /// Those of [`SENSITIVE`] that it uses.

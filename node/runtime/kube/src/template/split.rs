@@ -6,7 +6,7 @@ use k8s_openapi::api::core::v1::{Container, EnvVarSource, Pod, PodSpec};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::{Placement, Scope, Template, is_dns_label, is_empty_dir, is_reserved, unless_refused};
+use super::{Placement, Scope, Template, is_dns_label, is_reserved, unless_refused};
 
 /// The most containers of a Pod, init containers included. Each takes a worker Pod of its node's 110.
 pub const CONTAINERS_MAX: usize = 32;
@@ -41,7 +41,6 @@ pub struct PodTemplate {
     spec: PodSpec,
     members: Vec<Member>,
     placement: Placement,
-    is_basic: bool,
 }
 
 impl Member {
@@ -72,15 +71,6 @@ impl Member {
         spec.containers = vec![container];
         Self { role, template }
     }
-
-    /// Whether it mounts each `emptyDir` once, whole and writable.
-    fn has_plain_empty_dirs(&self) -> bool {
-        let (template, mut mounted) = (&self.template, BTreeSet::new());
-        let mounts = template.container().volume_mounts.iter().flatten();
-        mounts
-            .filter(|mount| template.volume(&mount.name).is_some_and(is_empty_dir))
-            .all(|mount| mount.sub_path.is_none() && mount.read_only != Some(true) && mounted.insert(&mount.name))
-    }
 }
 
 impl PodTemplate {
@@ -108,10 +98,7 @@ impl PodTemplate {
             refused.insert(why);
             Placement::default()
         });
-        let is_basic = Template::read(json, Scope::Basic).is_ok_and(|(template, beyond)| {
-            beyond.is_empty() && members.len() == 1 && Member { role: Role::Main, template }.has_plain_empty_dirs()
-        });
-        unless_refused(Self { labels: whole.labels, spec: whole.spec, members, placement, is_basic }, refused)
+        unless_refused(Self { labels: whole.labels, spec: whole.spec, members, placement }, refused)
     }
 
     /// The template for the `MobilePod` of a stand-in. It lacks the fields that the stand-in's own cluster acts on, which
@@ -149,12 +136,6 @@ impl PodTemplate {
     #[must_use]
     pub const fn spec(&self) -> &PodSpec {
         &self.spec
-    }
-
-    /// Whether a site without rules 3 accepts the template as it is.
-    #[must_use]
-    pub const fn is_basic(&self) -> bool {
-        self.is_basic
     }
 
     /// Its containers, in the order in which they start.

@@ -1,6 +1,7 @@
 //! Tests of the templates that are accepted, and of their members.
 
 use super::*;
+use crate::MountSource;
 
 pub fn redis() -> Value {
     json!({ "metadata": { "labels": { "app": "redis" }, "creationTimestamp": null }, "spec": {
@@ -18,8 +19,11 @@ pub fn redis() -> Value {
 fn limits_volumes_and_secrets_are_found() {
     let template = Template::parse(&redis().to_string()).unwrap();
     assert_eq!(template.limits(), Resources { cpu_m: 100, memory_bytes: 64 << 20, gpus: 0 });
-    let dirs: Vec<_> = template.empty_dirs().into_iter().map(|it| (it.path, it.is_in_memory, it.size)).collect();
-    assert_eq!(dirs, [("/data".to_owned(), false, None), ("/fast".to_owned(), true, Some(1 << 20))]);
+    let dirs: Vec<_> = template.site_mounts().unwrap().into_iter().map(|it| (it.path, it.source)).collect();
+    assert_eq!(
+        dirs,
+        [("/data".to_owned(), MountSource::Disk), ("/fast".to_owned(), MountSource::Memory(Some(1 << 20)))]
+    );
     assert_eq!(template.sensitive(), ["secret"]);
 }
 
@@ -69,7 +73,6 @@ fn what_cannot_move_is_refused_by_name_at_home_and_at_a_target() {
 #[test]
 fn values_that_ask_for_nothing_do_not_reach_a_member() {
     let plain = PodTemplate::parse(&redis().to_string()).unwrap();
-    assert!(plain.is_basic());
     for (parent, key, value) in [
         ("/spec", "hostNetwork", json!(false)),
         ("/spec", "shareProcessNamespace", json!(false)),
@@ -81,7 +84,7 @@ fn values_that_ask_for_nothing_do_not_reach_a_member() {
         ("/spec/containers/0/volumeMounts/0", "subPath", json!("")),
     ] {
         let pod = PodTemplate::parse(&with(parent, key, value)).unwrap();
-        assert_eq!((pod.members(), pod.placement(), pod.is_basic()), (plain.members(), plain.placement(), false));
+        assert_eq!((pod.members(), pod.placement()), (plain.members(), plain.placement()));
     }
 }
 
@@ -96,7 +99,7 @@ fn each_member_has_its_own_volumes_and_restart_policy() {
     assert_eq!((pod.members().len(), pod.primary().name()), (3, "main"));
     for (member, expected) in pod.members().iter().zip(expected) {
         let arrived = Template::parse(&member.template.to_json()).unwrap();
-        assert_eq!((member.role, arrived.restart_policy(), arrived.empty_dirs().len()), expected);
+        assert_eq!((member.role, arrived.restart_policy(), arrived.site_mounts().unwrap().len()), expected);
         assert_eq!(arrived.container(), member.template.container());
     }
 }

@@ -13,7 +13,12 @@ fn template(deploy: &Deploy) -> Result<Template, ApiProblem> {
 impl Controller {
     /// Resolves each member's data. A `MobilePod` without a stand-in uses the objects of the cluster in which it runs.
     /// A Pod that `has_members` already keeps the record of their values.
-    pub(super) async fn supply(&self, object: &MobilePod, deploys: &mut [Deploy], has_members: bool) -> Result<(), ApiProblem> {
+    pub(super) async fn supply(
+        &self,
+        object: &MobilePod,
+        deploys: &mut [Deploy],
+        has_members: bool,
+    ) -> Result<(), ApiProblem> {
         let Some(name) = object.stand_in_name() else { return Ok(()) };
         let failed = |error: godwit_kube::Error| ApiProblem::failed(&error);
         let stand_in = self.cluster.stand_in(object.namespace(), name).await.map_err(failed)?;

@@ -3,9 +3,9 @@
 use godwit_api::resolve::is_id_prefix;
 use godwit_api::view::{ConstraintsView, Deploy, OnSiteLoss, ProfileView, SiteView};
 use godwit_kube::template::{Placement, short_name};
-use godwit_kube::{Member, MobilePod, PodTemplate, Role, Template};
+use godwit_kube::{Member, MobilePod, PodTemplate, Role};
 use godwit_options::{GroupOptions, MoveHooks, PodContainer, PodMember, PodOptions, Restart, build};
-use godwit_protocol::bounded::{List, Text};
+use godwit_protocol::bounded::Text;
 use godwit_protocol::constraints::Requirement;
 use godwit_protocol::container::{Kind, Mode};
 use godwit_protocol::{Bytes, MilliCpu, Millis};
@@ -104,11 +104,6 @@ fn meets(labels: &[String], requirements: &[String]) -> bool {
 pub(super) fn deployments(object: &MobilePod, profile: Option<&ProfileView>) -> Result<Vec<Deploy>, String> {
     let (pod, whole) = (template(object)?, object.spec.template.to_string());
     check_architecture(pod.placement())?;
-    if pod.is_basic() && !object.has_stand_in() {
-        let mut deploy = deployment(object, &pod, pod.primary(), whole, profile)?;
-        mount_plain_empty_dirs(&pod.primary().template, &mut deploy)?;
-        return Ok(vec![deploy]);
-    }
     pod.members().iter().try_for_each(|member| member.template.lifecycle().map(drop))?;
     let listed = |member: &Member| {
         PodContainer::from_fields(member.name().to_owned(), mesh_name(object, &pod, member), member.role)
@@ -120,7 +115,7 @@ pub(super) fn deployments(object: &MobilePod, profile: Option<&ProfileView>) -> 
         ..PodMember::default()
     });
     let of_member = |member: &Member| -> Result<Deploy, String> {
-        let mut deploy = deployment(object, &pod, member, member.template.to_json(), profile)?;
+        let mut deploy = deployment(object, &pod, member, profile)?;
         deploy.options.group = (pod.members().len() > 1).then(|| group(object, member.name() == pod.primary().name()));
         deploy.options.pod_member =
             Some(Box::new(build!(PodMember { container: member.name().to_owned(), ..common.clone() })));
@@ -166,7 +161,6 @@ fn deployment(
     object: &MobilePod,
     pod: &PodTemplate,
     member: &Member,
-    json: String,
     profile: Option<&ProfileView>,
 ) -> Result<Deploy, String> {
     let template = &member.template;
@@ -210,7 +204,7 @@ fn deployment(
         _ => Restart::Always,
     };
     let (namespace, name, uid) = (object.namespace().to_owned(), object.name().to_owned(), object.uid().to_owned());
-    options.pod = Some(PodOptions { namespace, name, uid, template: json });
+    options.pod = Some(PodOptions { namespace, name, uid, template: template.to_json() });
     Ok(deploy)
 }
 
@@ -227,18 +221,6 @@ fn hooks(MobilePod { hooks, .. }: &MobilePod, pod: &PodTemplate, member: &Member
     } else {
         MoveHooks::default()
     })
-}
-
-/// Mounts the `emptyDir`s in the form that a site without rules 3 knows.
-fn mount_plain_empty_dirs(template: &Template, deploy: &mut Deploy) -> Result<(), String> {
-    let (in_memory, on_disk): (Vec<_>, Vec<_>) = template.empty_dirs().into_iter().partition(|dir| dir.is_in_memory);
-    let volumes = on_disk.iter().map(|dir| Text::clipped(&dir.path)).collect();
-    deploy.volumes = List::new(volumes).map_err(|_| "more than 16 emptyDir volumes cannot move")?;
-    let options = &mut deploy.options;
-    for dir in in_memory {
-        options.tmpfs.insert(dir.path, format!("exec,mode=1777,size={}", dir.size.unwrap_or(deploy.memory_bytes.0)));
-    }
-    Ok(())
 }
 
 #[cfg(test)]
@@ -258,9 +240,18 @@ mod tests {
         let resources = json!({ "requests": { "cpu": "50m", "memory": "20Mi" } });
         let web =
             deployed(&json!({ "containers": [{ "name": "web", "image": "a", "resources": resources }] })).remove(0);
-        assert_eq!((web.cpu_m, web.memory_bytes, web.options.pod_member), (DEFAULT_CPU, DEFAULT_MEMORY, None));
+        assert_eq!((web.cpu_m, web.memory_bytes), (DEFAULT_CPU, DEFAULT_MEMORY));
         assert_eq!((web.reservation.cpu_m, web.reservation.memory_bytes), (Some(MilliCpu(50)), Some(Bytes(20 << 20))));
         assert_eq!([allot(0, 9, 5), allot(0, 9, 0), allot(3, 0, 5)], [(9, None), (0, Some(9)), (3, None)]);
+    }
+
+    #[test]
+    fn the_site_keeps_an_empty_dir_in_memory_that_only_one_container_mounts() {
+        let web = json!({ "name": "web", "image": "a", "volumeMounts": [{ "name": "fast", "mountPath": "/fast" }] });
+        let fast = json!({ "name": "fast", "emptyDir": { "medium": "Memory" } });
+        let options = deployed(&json!({ "containers": [web], "volumes": [fast] })).remove(0).options;
+        assert!(options.tmpfs.is_empty());
+        assert_eq!(options.pod_volumes().unwrap().in_memory["fast"], DEFAULT_MEMORY.0);
     }
 
     #[test]

@@ -52,7 +52,7 @@ impl Election {
         self.observed.is_some_and(|(first, last)| last - sign.map_or(first, |(_, at)| *at) > TERM)
     }
 
-    /// Whether a node's site writes no heartbeat. One of an earlier release never does.
+    /// Whether a node's site writes no heartbeat.
     pub fn is_silent(&self, node: &str) -> bool {
         self.has_lapsed(self.heartbeats.get(&short_name(node)))
     }

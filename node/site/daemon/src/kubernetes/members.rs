@@ -211,7 +211,7 @@ impl Controller {
         if self.context.ledger.borrow().recovery(&container).is_some() {
             return Ok(None);
         }
-        // A container without hooks may be at a site of an earlier release, which does not know the operation.
+        // A stored specification may be of no Pod's member, and its container then has no hooks.
         let spec = self.site.command::<SpecView>(ANSWER, target, Operation::Inspect).await;
         if spec.is_ok_and(|spec| spec.options.pod_member.is_none()) {
             return Ok(None);

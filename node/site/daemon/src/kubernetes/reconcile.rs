@@ -181,11 +181,7 @@ impl Controller {
     /// Whether this node reconciles an object: as its keeper, or as the Lease holder while its keeper is lost. Claims a new one.
     async fn takes_charge(&self, object: &mut MobilePod, all: &[MobilePod], mesh: &Mesh) -> Result<bool, Failure> {
         if let Some(keeper) = object.status.keeper.as_deref() {
-            let is_heard = mesh.sites.iter().filter_map(|site| site.announced.as_ref()).any(|it| {
-                it.cluster.as_deref() == Some(self.name.cluster.as_str()) && it.node.as_deref() == Some(keeper)
-            });
-            // The keeper of a hand-written object may run an earlier release, which writes no heartbeat.
-            let is_lost = self.election.borrow().is_silent(keeper) && (object.has_stand_in() || !is_heard);
+            let is_lost = self.election.borrow().is_silent(keeper);
             return Ok(keeper == self.cluster.node() || (is_lost && self.leads()));
         }
         if object.is_deleted() {
@@ -331,12 +327,9 @@ impl Controller {
         remembered: &mut Remembered,
     ) -> Result<(), Failure> {
         let first = members[0];
-        let is_basic = !object.has_stand_in()
-            && first.group.is_none()
-            && template(object).map_or(true, |template| template.is_basic());
         // A removal brings its own reports, and those of a group that has lost members lack their exit codes.
         let is_stuck = remembered.work.problem.is_some() || first.state == ContainerState::Unknown;
-        let is_read = !is_basic && (is_stuck || !object.is_deleted());
+        let is_read = is_stuck || !object.is_deleted();
         if is_read && !pod.as_deref().is_some_and(StandIn::has_ended) {
             self.read_report(object, members, &mut remembered.last).await;
         }

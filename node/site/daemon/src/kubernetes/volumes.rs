@@ -4,11 +4,10 @@ use std::collections::BTreeSet;
 
 use godwit_api::view::Deploy;
 use godwit_kube::{Member, MountSource, PodTemplate, SiteMount};
-use godwit_oci::member::SHM;
 use godwit_options::{PodMount, PodVolumes, build};
 use godwit_protocol::bounded::{List, Text};
 
-/// The size of an unshared volume in memory, if neither it nor its container has a limit.
+/// The size of a volume in memory with one mount, if neither it nor its container has a limit.
 const UNLIMITED_BYTES: u64 = 4 << 30;
 
 /// Completes a deployment that has its memory limit and its `pod_member`.
@@ -17,15 +16,15 @@ pub(super) fn apply(pod: &PodTemplate, member: &Member, deploy: &mut Deploy) -> 
     let (fs_group, trusts_root) = member.template.fs_group()?;
     let mut volumes = build!(PodVolumes { fs_group, trusts_root, ..PodVolumes::default() });
     for SiteMount { volume, source, sub_path, path, read_only, .. } in member.template.site_mounts()? {
-        let is_private =
-            sub_path.is_empty() && !read_only && all.iter().filter(|one| one.volume == volume).count() == 1;
         let (source, is_claim) = match source {
-            MountSource::Memory(size) if is_private => {
-                add_tmpfs(deploy, path, size, fs_group);
-                continue;
-            }
+            // The site keeps the tmpfs, which therefore outlasts a restart of the container.
             MountSource::Memory(size) => {
-                volumes.in_memory.insert(volume.clone(), size.unwrap_or(PodVolumes::SMALL_BYTES));
+                let default = match (all.iter().filter(|one| one.volume == volume).count(), deploy.memory_bytes.0) {
+                    (1, 0) => UNLIMITED_BYTES,
+                    (1, limit) => limit,
+                    _ => PodVolumes::SMALL_BYTES,
+                };
+                volumes.in_memory.insert(volume.clone(), size.unwrap_or(default));
                 (volume, false)
             }
             MountSource::Disk => (volume, false),
@@ -40,15 +39,4 @@ pub(super) fn apply(pod: &PodTemplate, member: &Member, deploy: &mut Deploy) -> 
         its.volumes = volumes;
     }
     Ok(())
-}
-
-/// A tmpfs of the container's own counts towards its memory limit, also after a move.
-fn add_tmpfs(deploy: &mut Deploy, path: String, size: Option<u64>, group: Option<u32>) {
-    let size = size.or(Some(deploy.memory_bytes.0).filter(|limit| *limit > 0)).unwrap_or(UNLIMITED_BYTES);
-    if path == SHM {
-        deploy.options.shm_size_bytes = Some(size);
-    } else {
-        let access = group.map_or_else(|| "mode=1777".to_owned(), |group| format!("mode=3777,gid={group}"));
-        deploy.options.tmpfs.insert(path, format!("exec,{access},size={size}"));
-    }
 }

@@ -1,4 +1,4 @@
-//! Keeps a tmpfs in `run/pod-memory/` for each `emptyDir` in memory that members share. It travels as a volume, in the place of
+//! Keeps a tmpfs in `run/pod-memory/` for each `emptyDir` in memory. It travels as a volume, in the place of
 //! the store's directory.
 
 use std::collections::BTreeSet;

@@ -225,7 +225,7 @@ impl Engine for Kubernetes {
         let plan = data::with_account(self.labelled(&plan, home.as_ref()), spec, home.as_ref());
         let plan = self.scheduled(plan, spec, home.as_ref()).await?;
         self.cluster.try_pod(&plan).await?;
-        self.cluster.check_worker_policies(&plan, spec.deploy.options.pod_member.is_none()).await?;
+        self.cluster.check_worker_policies(&plan, spec.deploy.options.pod_member.is_some()).await?;
         let id = self.store.create(spec).await?;
         match self.create_empty_dirs(&id, &spec.deploy).await {
             Ok(()) => Ok(id),
