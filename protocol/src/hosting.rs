@@ -15,9 +15,6 @@ use crate::units::{Bytes, MilliCpu};
 /// The most operators with which one has agreements.
 pub const MAX_PARTNERS: usize = 64;
 
-/// The words by which a source reports that the winner's verifier would refuse its checkpoint. Another bidder may not verify.
-pub const UNVERIFIABLE: &str = "cannot take its memory there";
-
 /// All agreements of an operator, signed by its key.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Agreements {

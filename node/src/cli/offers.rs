@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use godwit_api::text_causes::is_register_misfit;
 use godwit_api::view::{OfferState, OfferView};
 use godwit_project::terminal::output::table::{or_dash, short, table, time_of_day};
 use godwit_protocol::record::bid::Reason;
@@ -35,8 +36,7 @@ pub fn remedies(offer: &OfferView) -> Option<String> {
     all.extend((offer.carries_memory && is_older).then_some(FORCE_REMEDY));
     // If the winner has not declined, it fell silent, or the dump or the restore has failed.
     let has_failed = offer.winner.is_some_and(|winner| offer.declines.iter().all(|one| one.site != winner));
-    let is_silence = |why: &str| why.ends_with(&godwit_daemon::say(&Reason::Silent)) || why.ends_with("possible loss");
-    let was_silent = offer.ended.as_deref().is_some_and(is_silence);
+    let was_silent = offer.ended_by_silence;
     all.extend(
         (has_failed && was_silent)
             .then_some("move it again once `godwit sites` shows the target as up and not overloaded"),
@@ -49,8 +49,7 @@ pub fn remedies(offer: &OfferView) -> Option<String> {
 pub fn is_unfit(offer: &OfferView) -> bool {
     offer.declines.iter().any(|decline| match &decline.reason {
         Reason::Architecture | Reason::CpuFeature(_) | Reason::Kernel | Reason::Criu | Reason::GpuState => true,
-        Reason::Failed(text) => text.as_str().contains("register state"),
-        _ => false,
+        other => is_register_misfit(other),
     })
 }
 

@@ -43,7 +43,7 @@ impl Failures {
         }
         let remedy = (!remedies.is_empty()).then(|| remedies.join("; "));
         let error = format!("{} {} failed:{lines}", errors.len(), if errors.len() == 1 { "has" } else { "have" });
-        Err(ApiError::Refused(ApiProblem { kind: Kind::Failed, error, remedy }).into())
+        Err(ApiError::Refused(ApiProblem { kind: Kind::Failed, code: None, error, remedy }).into())
     }
 }
 

@@ -256,6 +256,9 @@ pub enum Outcome {
     Failed(Reason),
     /// [`Action::Resume`] failed, and the copy may have run. The container must not resume anywhere else.
     Unclear(Reason),
+    /// [`Action::Serve`] or [`Action::Freeze`] failed as with [`Self::Failed`], but because of this target: the move to it would
+    /// damage the container, or its verifier would refuse the checkpoint. The runner-up gets the next attempt.
+    Unfit(Reason),
 }
 
 /// An input to the source's or the target's state machine.

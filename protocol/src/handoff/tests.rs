@@ -1014,6 +1014,19 @@ fn source_that_cannot_freeze_runs_on_and_ends_the_offer() {
 }
 
 #[test]
+fn the_variant_of_a_failure_and_not_its_text_decides_whether_the_runner_up_is_next() {
+    let serve = |outcome| Input::Outcome(Action::Serve { target: site(FIRST) }, outcome);
+    let serving = || Side::<Source>::opened().sees(Fact::Awarded, &["do serve"]);
+    for text in ["any words", "unfit target: it cannot take its memory there"] {
+        let reason = || Reason::Failed(Text::clipped(text));
+        serving().on(serve(Outcome::Unfit(reason())), &["append abort next 1"]);
+        serving().on(serve(Outcome::Failed(reason())), &["append abort end 1"]);
+        Side::<Source>::freezing().on(refrozen(Outcome::Unfit(reason())), &["do thaw", "append abort next 1"]);
+        Side::<Source>::freezing().on(refrozen(Outcome::Failed(reason())), &["do thaw", "append abort end 1"]);
+    }
+}
+
+#[test]
 fn source_that_cannot_serve_ends_the_offer() {
     Side::<Source>::opened()
         .sees(Fact::Awarded, &["do serve"])

@@ -259,7 +259,7 @@ impl Site {
         let Some((index, target, why)) = effects.iter().enumerate().find_map(objection) else { return };
         let Some(source) = self.sources.get_mut(offer) else { return };
         effects.remove(index);
-        let failure = Outcome::Failed(Reason::Failed(Text::clipped(&format!("{UNFIT_TARGET}{why}"))));
+        let failure = Outcome::Unfit(Reason::Failed(Text::clipped(&format!("{UNFIT_TARGET}{why}"))));
         effects.extend(source.step(now, handoff::Input::Outcome(Action::Serve { target }, failure)));
     }
 

@@ -12,18 +12,42 @@ use utoipa::ToSchema;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema, thiserror::Error)]
 #[error("{error}")]
 #[schema(as = Fault)]
+#[serde(from = "crate::text_causes::ReceivedProblem")]
 pub struct ApiProblem {
     /// The class of the error, which determines the HTTP status.
     pub kind: Kind,
-    /// The error and its causes, in one line.
+    /// The cause within that class, if a caller can act on it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub code: Option<Code>,
+    /// The error and its causes, in one line. Its words may change in any release, so branch on `kind` and `code`.
     pub error: String,
     /// What the caller can do about it, if anything.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub remedy: Option<String>,
 }
 
-/// The end of the error of a command for a site that cannot be reached. That site's name comes before it.
-pub const UNREACHABLE: &str = "is not reachable from this site";
+/// The cause of an error. A code keeps its meaning. A later release may add codes, so treat an unknown one as none.
+///
+/// - `site-unreachable`: this site cannot reach the site that the request is for, and has sent it nothing.
+/// - `needs-new-container`: an update cannot make this change; remove the container, and deploy it again.
+/// - `still-running`: the container runs, so it need not be started, and must be stopped for this request.
+/// - `pull-failed`: the site could not pull the image from its registry.
+/// - `already-member`: the site that asks to join is a member of the mesh.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "kebab-case")]
+#[schema(as = FaultCode)]
+pub enum Code {
+    /// The request's site cannot be reached.
+    SiteUnreachable,
+    /// An update cannot make the change.
+    NeedsNewContainer,
+    /// The container runs.
+    StillRunning,
+    /// The pull of an image has failed.
+    PullFailed,
+    /// The applicant is a member.
+    AlreadyMember,
+}
 
 /// The refusal of a command that the addressee cannot decode. Every release has these words.
 pub const UNKNOWN_COMMAND: &str = "this release does not know the command, or one of its options";
@@ -101,13 +125,20 @@ impl From<Refusal> for ApiProblem {
 impl ApiProblem {
     /// A failure without a remedy.
     pub fn new(kind: Kind, error: impl Into<String>) -> Self {
-        Self { kind, error: error.into(), remedy: None }
+        Self { kind, code: None, error: error.into(), remedy: None }
     }
 
     /// A failure of the site itself: the error and all its causes in one line.
     #[must_use]
     pub fn failed(error: &dyn std::error::Error) -> Self {
         Self::new(Kind::Failed, chain(error))
+    }
+
+    /// With the cause on which a caller can act.
+    #[must_use]
+    pub fn code(mut self, code: Code) -> Self {
+        self.code = Some(code);
+        self
     }
 
     /// With what to do about it.

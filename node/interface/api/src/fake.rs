@@ -280,6 +280,7 @@ pub fn offers() -> Vec<OfferView> {
         opened: Time(1_795_320_907_123),
         closes: Time(1_795_320_908_123),
         ended: None,
+        ended_by_silence: false,
     }]
 }
 

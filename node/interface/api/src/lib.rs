@@ -18,6 +18,7 @@ pub mod request;
 pub mod revision;
 pub mod routes;
 pub mod serve;
+pub mod text_causes;
 pub mod tls;
 pub mod users;
 pub mod view;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use godwit_api::error::{ApiProblem, Kind};
+use godwit_api::error::{ApiProblem, Code, Kind};
 use godwit_containers::ErrorKind;
 use godwit_ledger::state::State;
 use godwit_os::deadline::scaled;
@@ -63,6 +63,11 @@ pub fn engine(error: godwit_containers::Error) -> ApiProblem {
     if matches!(error.cause, ErrorKind::Spec(_)) {
         fault.kind = Kind::Invalid;
     }
+    fault.code = match error.cause {
+        ErrorKind::StillRunning => Some(Code::StillRunning),
+        ErrorKind::Pull { .. } => Some(Code::PullFailed),
+        _ => None,
+    };
     let remedy = match error.cause {
         ErrorKind::NotRunning => {
             Some("the container may be migrating here: try again in a moment, or see `godwit health`")

@@ -81,5 +81,5 @@ fn confine() -> io::Result<()> {
 
 fn problem(error: &CliError) -> ApiProblem {
     let text = godwit_options::error::chain(error).chars().take(ERROR_MAX).collect();
-    ApiProblem { kind: Kind::Invalid, error: text, remedy: error.remedy() }
+    ApiProblem { kind: Kind::Invalid, code: None, error: text, remedy: error.remedy() }
 }

@@ -226,14 +226,12 @@ impl Source {
             }
             (Phase::Serving | Phase::Waiting { .. }, Input::Outcome(Action::Serve { .. }, Outcome::Failed(reason))) => {
                 let mut effects = vec![self.failed(Action::Serve { target: self.peer() }, reason.clone())];
-                let is_targets =
-                    matches!(&reason, Reason::Failed(text) if text.as_str().starts_with(crate::version::UNFIT_TARGET));
-                effects.extend(self.abort(
-                    now,
-                    Standing::Runs,
-                    if is_targets { Then::Next } else { Then::End },
-                    reason,
-                ));
+                effects.extend(self.abort(now, Standing::Runs, Then::End, reason));
+                effects
+            }
+            (Phase::Serving | Phase::Waiting { .. }, Input::Outcome(Action::Serve { .. }, Outcome::Unfit(reason))) => {
+                let mut effects = vec![self.failed(Action::Serve { target: self.peer() }, reason.clone())];
+                effects.extend(self.abort(now, Standing::Runs, Then::Next, reason));
                 effects
             }
             (Phase::Serving, Input::Tick)
@@ -272,8 +270,12 @@ impl Source {
                 self.yield_if_answered(now)
             }
             (Phase::Freezing, Input::Tick) => self.ping_again(now),
-            (Phase::Freezing, Input::Outcome(action @ Action::Freeze { .. }, Outcome::Failed(reason))) if matches!(&reason, Reason::Failed(why) if why.as_str().contains(crate::hosting::UNVERIFIABLE)) => {
+            (Phase::Freezing, Input::Outcome(action @ Action::Freeze { .. }, Outcome::Unfit(reason))) => {
                 [self.failed(action, reason.clone())].into_iter().chain(self.thaw_and_pass(now, reason)).collect()
+            }
+            // In the other phases, the cause of a failure does not decide who is next.
+            (_, Input::Outcome(action, Outcome::Unfit(reason))) => {
+                self.step(now, Input::Outcome(action, Outcome::Failed(reason)))
             }
             (Phase::Freezing, Input::Outcome(action @ Action::Freeze { .. }, Outcome::Failed(reason))) => {
                 // The freeze would fail for the runner-up too, so the offer ends. The engine should have left the

@@ -116,7 +116,7 @@ impl DockerApi {
 
     async fn respond(self, holder: ContainerId, method: Method, uri: Uri) -> Response {
         let mut response =
-            self.route(holder, &method, &uri).await.unwrap_or_else(|ApiProblem { kind, error, remedy }| {
+            self.route(holder, &method, &uri).await.unwrap_or_else(|ApiProblem { kind, error, remedy, .. }| {
                 let message = remedy.map_or_else(|| error.clone(), |remedy| format!("{error}: {remedy}"));
                 (kind.status(), Json(json!({ "message": message }))).into_response()
             });

@@ -103,6 +103,9 @@ pub struct OfferView {
     pub closes: Time,
     /// Why the offer failed, if it did.
     pub ended: Option<String>,
+    /// Whether it failed because the other site fell silent.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub ended_by_silence: bool,
 }
 
 /// A site's bid for an offer.

@@ -7,9 +7,6 @@ use utoipa::ToSchema;
 
 use crate::error::{ApiProblem, Kind};
 
-/// The end of the reason for a rollback that the site may have caused, and not the revision.
-pub const WITHOUT_LEASE: &str = "while its site had no lease for protected containers";
-
 /// What happens to a container when its site is lost.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema, clap::ValueEnum)]
 #[serde(rename_all = "kebab-case")]

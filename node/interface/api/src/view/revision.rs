@@ -7,12 +7,6 @@ use utoipa::ToSchema;
 
 use super::{Deploy, Port};
 
-/// Begins the refusal of a change that needs a new container.
-pub const NOT_REVISABLE: &str = "an update cannot change";
-
-/// The start of the note by which a site says that it has passed over its own image of a name.
-pub const STALE_TAG: &str = "this site's image";
-
 /// A request for a container's next revision. Its name, tenant, site, clients, constraints and protection stay.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, default)]
@@ -90,12 +84,30 @@ pub struct Revised {
     pub log: Vec<String>,
     /// Remarks for the user.
     pub notes: Vec<String>,
+    /// The one of these remarks that says that the site has passed over its own, older image of the same name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stale_tag_note: Option<String>,
+    /// Whether the site had no lease during a failed trial, and so may have caused the rollback.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub lease_lapsed: bool,
 }
 
 impl Revised {
     pub fn new(container: ContainerId, revision: u32, outcome: RevisionOutcome) -> Self {
-        let (changes, restarts, recreates, reason, log, notes) = Default::default();
-        Self { container, revision, outcome, changes, restarts, recreates, reason, log, notes }
+        let (changes, restarts, recreates, reason, log, notes, stale_tag_note, lease_lapsed) = Default::default();
+        Self {
+            container,
+            revision,
+            outcome,
+            changes,
+            restarts,
+            recreates,
+            reason,
+            log,
+            notes,
+            stale_tag_note,
+            lease_lapsed,
+        }
     }
 }
 

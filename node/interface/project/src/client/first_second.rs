@@ -35,7 +35,12 @@ pub async fn watch(api: &ApiClient, container: &ContainerView, former: Option<&E
         match now.ending.filter(is_new) {
             Some(ending) if ending.is_failure() => {
                 let error = format!("{} has failed right after its start: it {}", container.name, ending.summary);
-                return Err(ApiError::Refused(ApiProblem { kind: Kind::Failed, error, remedy: ending.remedy }));
+                return Err(ApiError::Refused(ApiProblem {
+                    kind: Kind::Failed,
+                    code: None,
+                    error,
+                    remedy: ending.remedy,
+                }));
             }
             Some(_) => break,
             None => sleep(POLL).await,

@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::process::Stdio;
 
-use godwit_api::view::{Deploy, ImageList, ImageView, KeyLoss, PullImage, Revise, Revised, STALE_TAG};
+use godwit_api::text_causes::complete_revised;
+use godwit_api::view::{Deploy, ImageList, ImageView, KeyLoss, PullImage, Revise, Revised};
 use godwit_options::build;
 use godwit_protocol::ImageId;
 use godwit_protocol::bounded::Text;
@@ -56,8 +57,8 @@ pub(super) async fn pass_over_stale_tags(api: &ApiClient, steps: &mut [Step<'_>]
             ..Revise::default()
         });
         // The checks that follow report a container that cannot be revised.
-        let notes = api.post(&path, &question).await.map(|planned: Revised| planned.notes).unwrap_or_default();
-        let note = notes.into_iter().find(|note| note.starts_with(STALE_TAG));
+        let planned: Option<Revised> = api.post(&path, &question).await.ok();
+        let note = planned.and_then(|planned| complete_revised(planned).stale_tag_note);
         if let Some(note) = &note {
             eprintln!("note: {}: {note}", old.view.name);
             step.image = Some(present);

@@ -1,8 +1,8 @@
 //! Changes a service's container in place, and decides when that cannot work.
 
-use godwit_api::view::{
-    ChangeOutcome, ContainerState, ContainerView, Deploy, NOT_REVISABLE, Revise, Revised, RevisionOutcome, STALE_TAG,
-};
+use godwit_api::error::Code;
+use godwit_api::text_causes::complete_revised;
+use godwit_api::view::{ChangeOutcome, ContainerState, ContainerView, Deploy, Revise, Revised, RevisionOutcome};
 use godwit_options::{build, dependencies};
 use godwit_protocol::Millis;
 use godwit_protocol::bounded::List;
@@ -101,7 +101,7 @@ impl Step<'_> {
         let path = ["v1", "containers", &old.view.container.to_string(), "revisions"];
         let planned: Revised =
             match api.post(&path, &build!(Revise { dry_run: true, skip_image, ..self.revision() })).await {
-                Err(ApiError::Refused(problem)) if skip_image && problem.error.starts_with(NOT_REVISABLE) => {
+                Err(ApiError::Refused(problem)) if skip_image && problem.code == Some(Code::NeedsNewContainer) => {
                     return Ok(Some(problem.error));
                 }
                 answer => answer?,
@@ -143,7 +143,7 @@ impl Step<'_> {
             }
             containers::revise(api, &id, "revisions", &revision, out).await
         };
-        let revised = revised.await;
+        let revised = revised.await.map(complete_revised);
         self.after_run = matches!(revised, Ok(Revised { outcome: RevisionOutcome::Waiting, .. }));
         let error = match revised {
             Ok(revised) if revised.outcome == RevisionOutcome::RolledBack => {
@@ -152,7 +152,7 @@ impl Step<'_> {
             }
             Ok(revised) => {
                 // The plan has printed the note on a stale tag.
-                let is_new = |note: &&String| !(self.has_stale_tag && note.starts_with(STALE_TAG));
+                let is_new = |note: &&String| !(self.has_stale_tag && revised.stale_tag_note.as_ref() == Some(*note));
                 revised.notes.iter().filter(is_new).for_each(|note| eprintln!("note: {note}"));
                 return Ok(revised.restarts);
             }
@@ -175,11 +175,11 @@ impl Step<'_> {
     }
 }
 
-fn rolled_back(name: &str, Revised { revision, reason, log, .. }: &Revised) -> CliError {
+fn rolled_back(name: &str, Revised { revision, reason, log, lease_lapsed, .. }: &Revised) -> CliError {
     log.iter().for_each(|line| eprintln!("{name} | {}", line.trim_end().replace(char::is_control, "?")));
-    let remedy = match reason {
-        Some(reason) if reason.contains(godwit_api::view::WITHOUT_LEASE) => super::SITE_REMEDY.to_owned(),
-        _ => format!("see `godwit logs {name}`, correct the file, and apply it again"),
+    let remedy = match lease_lapsed {
+        true => super::SITE_REMEDY.to_owned(),
+        false => format!("see `godwit logs {name}`, correct the file, and apply it again"),
     };
     CliError::Input {
         what: format!("{name} was rolled back to revision {revision}"),

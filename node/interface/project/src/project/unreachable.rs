@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::join_all;
-use godwit_api::error::{Kind, UNREACHABLE};
+use godwit_api::error::{Code, Kind};
 use godwit_api::resolve::is_id_prefix;
 use godwit_api::view::{ContainerView, ProjectChange, SiteView, SpecView, VolumeList, VolumeView};
 use godwit_options::is_unnamed_of;
@@ -49,7 +49,9 @@ pub(super) fn no_answer(site: &str) -> String {
 /// Names the flag in the refusal of a deployment whose site cannot be reached.
 pub(super) fn suggest_flag(error: ApiError) -> ApiError {
     match error {
-        ApiError::Refused(problem) if problem.error.ends_with(UNREACHABLE) => ApiError::Refused(problem.remedy(REMEDY)),
+        ApiError::Refused(problem) if problem.code == Some(Code::SiteUnreachable) => {
+            ApiError::Refused(problem.remedy(REMEDY))
+        }
         other => other,
     }
 }

@@ -21,7 +21,8 @@ use std::{io, thread};
 use nix::sched::{CloneFlags, setns};
 use prost::Message;
 
-use super::{Error, NEEDS_REPAIRS, Obstacle, descriptors};
+use super::losses::NEEDS_REPAIRS;
+use super::{Error, Obstacle, descriptors};
 use crate::criu::{Tree, inner_pid};
 use accept_queue::Listener;
 use diag::Listed;

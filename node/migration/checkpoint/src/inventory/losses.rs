@@ -10,16 +10,18 @@ pub(super) mod tmpfs;
 mod unix_sockets;
 mod watches;
 
-use super::{Obstacle, Terms, limits};
+use super::{Obstacle, ObstacleKind, Remedy, Terms, limits};
 use crate::criu::Tree;
 pub use directories::open_listing;
 pub use watches::InotifyQueues;
 
 /// The remedy for a loss that Godwit's CRIU prevents.
-pub const NEEDS_PATCHES: &str = "both sites need Godwit's CRIU, or use `migrate --force`";
+pub(super) const NEEDS_PATCHES: Remedy<'static> =
+    Remedy(ObstacleKind::Terms, "both sites need Godwit's CRIU, or use `migrate --force`");
 
 /// The remedy for a loss that a repair prevents.
-pub const NEEDS_REPAIRS: &str = "upgrade the target, or use `migrate --force`";
+pub(super) const NEEDS_REPAIRS: Remedy<'static> =
+    Remedy(ObstacleKind::Terms, "upgrade the target, or use `migrate --force`");
 
 /// The damage that a move under these terms would do to a running container.
 #[must_use]

@@ -35,12 +35,39 @@ pub struct Obstacle {
     pub remedy: String,
     /// Whether the obstacle is often transient, so that a retry may succeed.
     pub may_pass: bool,
+    /// What the obstacle depends on.
+    #[serde(default)]
+    pub kind: ObstacleKind,
+}
+
+/// What an obstacle depends on, for the callers that act on it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ObstacleKind {
+    /// The container alone, so no other target would help.
+    #[default]
+    Container,
+    /// The terms of this move: one of the two sites lacks what would prevent the loss.
+    Terms,
+    /// The target's verifier, which would refuse the checkpoint. Another target may not verify.
+    Verifier,
+    /// The container's `before-move` hook, which is expected to remove the obstacle.
+    Hook,
+}
+
+/// The advice for an obstacle, with the kind of obstacle that it implies. Plain text implies [`ObstacleKind::Container`].
+#[derive(Clone, Copy, Debug)]
+pub struct Remedy<'a>(pub ObstacleKind, pub &'a str);
+
+impl<'a, T: AsRef<str> + ?Sized> From<&'a T> for Remedy<'a> {
+    fn from(advice: &'a T) -> Self {
+        Self(ObstacleKind::Container, advice.as_ref())
+    }
 }
 
 impl Obstacle {
     /// An obstacle in the process with this id on the host.
     #[must_use]
-    pub fn of(pid: u32, object: impl Into<String>, remedy: &str) -> Self {
+    pub fn of<'a>(pid: u32, object: impl Into<String>, remedy: impl Into<Remedy<'a>>) -> Self {
         let name = fs::read(format!("/proc/{pid}/comm")).unwrap_or_default();
         let process = format!("`{}` (process {})", name.trim_ascii_end().escape_ascii(), inner_pid(pid).unwrap_or(pid));
         Self { process: Some(process), ..Self::of_container(object, remedy) }
@@ -48,9 +75,10 @@ impl Obstacle {
 
     /// An obstacle of the container as a whole.
     #[must_use]
-    pub fn of_container(object: impl Into<String>, remedy: &str) -> Self {
+    pub fn of_container<'a>(object: impl Into<String>, remedy: impl Into<Remedy<'a>>) -> Self {
+        let Remedy(kind, remedy) = remedy.into();
         let object = object.into().replace(char::is_control, "?");
-        Self { process: None, object, remedy: remedy.to_owned(), may_pass: false }
+        Self { process: None, object, remedy: remedy.to_owned(), may_pass: false, kind }
     }
 
     /// Marks the obstacle as often transient.

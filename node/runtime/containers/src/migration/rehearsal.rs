@@ -4,9 +4,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use godwit_checkpoint::inventory::{Obstacle, Terms};
+use godwit_checkpoint::inventory::{Obstacle, ObstacleKind, Remedy, Terms};
 use godwit_options::capability_bits;
-use godwit_protocol::hosting::UNVERIFIABLE;
 use godwit_verify::Fresh;
 use oci_spec::runtime::Spec as Bundle;
 
@@ -42,9 +41,8 @@ impl Rehearsal {
         match godwit_verify::verify(images, &self.fresh) {
             Ok(_) => tracing::debug!(took = ?began.elapsed(), "containers.verified"),
             Err(refusal) if self.is_enforced => {
-                return Err(
-                    Obstacle::of_container(format!("{UNVERIFIABLE}: {refusal}"), "use `migrate --restart`").into()
-                );
+                let remedy = Remedy(ObstacleKind::Verifier, "use `migrate --restart`");
+                return Err(Obstacle::of_container(format!("cannot take its memory there: {refusal}"), remedy).into());
             }
             Err(refusal) => tracing::info!(%refusal, "a site that verifies checkpoints would refuse this one"),
         }

@@ -124,7 +124,7 @@ impl Backups {
         }
         let probes: Vec<_> =
             peers.iter().take(PROBED_MAX).map(|site| self.tell(*site, news.clone(), Some(name.to_owned()))).collect();
-        for ApiProblem { kind, error, remedy } in join_all(probes).await.into_iter().filter_map(Result::err) {
+        for ApiProblem { kind, error, remedy, .. } in join_all(probes).await.into_iter().filter_map(Result::err) {
             if kind == Kind::Unavailable {
                 remarks.push(format!("{error}; it gets the store when it is back"));
             } else {

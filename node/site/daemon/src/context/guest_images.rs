@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use godwit_api::error::{ApiProblem, Kind};
+use godwit_api::error::{ApiProblem, Code, Kind};
 use godwit_config::storage::json;
 use godwit_config::storage::layout::GUEST_IMAGES;
 use godwit_containers::admission::Policy;
@@ -113,10 +113,10 @@ impl GuestImages {
             None => self.runtime.obtain_anonymously(reference.to_owned()).await.map_err(engine),
         };
         // The engine's remedy is a login, which would not be used.
-        let is_login = |problem: &ApiProblem| problem.remedy.as_deref().is_some_and(|text| text.contains("login"));
-        pulled.map_err(
-            |problem| if is_login(&problem) { problem.remedy(format!("check the name, {SHARE}")) } else { problem },
-        )
+        pulled.map_err(|problem| match problem.code {
+            Some(Code::PullFailed) => problem.remedy(format!("check the name, {SHARE}")),
+            _ => problem,
+        })
     }
 
     fn has(&self, finding: Finding) -> bool {

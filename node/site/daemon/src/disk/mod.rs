@@ -41,7 +41,6 @@ use measure::Sizes;
 pub use needs::Need;
 use parking_lot::{Mutex, MutexGuard};
 pub use reserve::open_reserve;
-pub use stop::STOP_PREFIX;
 pub use survey::SurveyedImage;
 pub use temporary::{ChargedWriter, TemporaryCharge};
 use tokio::sync::{broadcast, watch};

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use godwit_api::error::{ApiProblem, Kind};
+use godwit_api::text_causes::STOP_PREFIX;
 use godwit_config::storage::layout::STOPPED;
 use godwit_config::storage::markers::Markers;
 use godwit_containers::containers::ContainerFiles;
@@ -17,9 +18,6 @@ use tracing::warn;
 
 use super::{DiskKeeper, LIMIT_REMEDY, over_limit};
 use crate::activity::Activity;
-
-/// The beginning of each reason for a stop. Other sites tell it from a protection's fault by this.
-pub const STOP_PREFIX: &str = "stopped for disk space: ";
 
 /// The time between the stop signal and SIGKILL. It is short, because the container may go on writing.
 const GRACE: Duration = Duration::from_millis(500);

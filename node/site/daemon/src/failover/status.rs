@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
+use godwit_api::text_causes::{PAUSED, UNFIT_STANDBY};
 use godwit_ledger::failover::StandbyDoubt;
 use godwit_ledger::refusal::Refusal;
 use godwit_oci::fence::Deadline;
@@ -14,7 +15,7 @@ use godwit_protocol::{ContainerId, Signed};
 
 use super::{FailoverHost, FenceJob, clocks};
 use crate::loop_core::LoopCore;
-use crate::states::report::{COPIES_MAX, CopyEntry, FAULTS_MAX, Fault, PAUSED, UNFIT_STANDBY};
+use crate::states::report::{COPIES_MAX, CopyEntry, FAULTS_MAX, Fault};
 
 /// The checkpoints and faults that this site includes in its state report to other sites.
 #[derive(Clone, Default)]

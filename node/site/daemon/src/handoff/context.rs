@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use godwit_checkpoint::inventory::{NEEDS_PATCHES, NEEDS_REPAIRS};
+use godwit_checkpoint::inventory::ObstacleKind;
 use godwit_chunks::{ManifestError, Part, PartKey, Progress, PublishError, Pull, PullError, Pulled};
 use godwit_containers::ErrorKind;
 use godwit_containers::traits::MigrationOps;
@@ -14,6 +14,7 @@ use godwit_net::Endpoint;
 use godwit_options::error::chain;
 use godwit_os::deadline::scaled;
 use godwit_protocol::bounded::Text;
+use godwit_protocol::handoff::{Action, Outcome};
 use godwit_protocol::record::bid::Reason;
 use godwit_protocol::version::UNFIT_TARGET;
 use godwit_protocol::{Bytes, Hash, Millis, OfferId, SiteId};
@@ -85,6 +86,21 @@ pub(super) enum Failure {
     Io { what: &'static str, path: PathBuf, source: std::io::Error },
 }
 
+impl Failure {
+    /// The outcome of an action that has failed so. It tells the state machine whether another target may succeed.
+    pub(super) fn outcome(self, action: &Action) -> Outcome {
+        let kind = match &self {
+            Self::Engine(godwit_containers::Error { cause: ErrorKind::Obstacle(obstacle), .. }) => Some(obstacle.kind),
+            _ => None,
+        };
+        match (action, kind) {
+            (Action::Serve { .. }, Some(ObstacleKind::Terms))
+            | (Action::Freeze { .. }, Some(ObstacleKind::Verifier)) => Outcome::Unfit(self.into()),
+            _ => Outcome::Failed(self.into()),
+        }
+    }
+}
+
 impl From<Failure> for Reason {
     fn from(failure: Failure) -> Self {
         let text = Text::clipped(&chain(&failure));
@@ -97,7 +113,7 @@ impl From<Failure> for Reason {
             Failure::Engine(error) if error.cause.is_out_of_memory() => Self::Memory,
             // A reason has 200 bytes, which the obstacle and its remedy need.
             Failure::Engine(godwit_containers::Error { cause: ErrorKind::Obstacle(obstacle), .. }) => {
-                let is_targets = [NEEDS_PATCHES, NEEDS_REPAIRS].contains(&obstacle.remedy.as_str());
+                let is_targets = obstacle.kind == ObstacleKind::Terms;
                 Self::Failed(Text::clipped(&format!("{}{obstacle}", if is_targets { UNFIT_TARGET } else { "" })))
             }
             _ => Self::Failed(text),

@@ -221,7 +221,7 @@ async fn work(context: Arc<Context>, mut queue: mpsc::UnboundedReceiver<(Job, Ar
             Job::Do(order) => {
                 let task = &order.task;
                 info!(offer = %task.offer.short(), container = %task.container.short(), action = ?task.action, "begin");
-                let outcome = context.perform(&order).await.unwrap_or_else(|failure| Outcome::Failed(failure.into()));
+                let outcome = context.perform(&order).await.unwrap_or_else(|failure| failure.outcome(&task.action));
                 info!(offer = %task.offer.short(), container = %task.container.short(), ?outcome, "end");
                 drop(context.finished.send(Finished { task: order.task, outcome }));
             }

@@ -94,6 +94,8 @@ struct Entry {
     attempt: u32,
     state: OfferState,
     ended: Option<String>,
+    /// Whether the offer has failed because the other site fell silent.
+    ended_by_silence: bool,
     last_abort: Option<Reason>,
     silence: Silence,
     /// The target's report, completed by `silence`.
@@ -306,11 +308,14 @@ impl History {
                     EndReason::NoneLeft(last) => format!("no bidder is left: {}", say(last)),
                     EndReason::Aborted(reason) => format!("the source ended it: {}", say(reason)),
                 };
+                entry.ended_by_silence =
+                    matches!(reason, EndReason::NoneLeft(Reason::Silent) | EndReason::Aborted(Reason::Silent));
                 entry.end(time, why);
             }),
             Event::Returned { offer, possible_loss, .. } => self.at(*offer, |entry| {
                 let loss = if *possible_loss { "reclaimed, possible loss" } else { "the target never resumed it" };
                 let cause = entry.last_abort.as_ref().filter(|_| !possible_loss).map(|why| format!(": {}", say(why)));
+                entry.ended_by_silence = *possible_loss || entry.last_abort == Some(Reason::Silent);
                 entry.end(time, format!("back at its source: {loss}{}", cause.unwrap_or_default()));
             }),
             Event::MembershipChanged { change: Change::Put(member) } => {
@@ -487,6 +492,7 @@ impl History {
             opened: entry.opened,
             closes: entry.closes,
             ended: entry.ended.clone(),
+            ended_by_silence: entry.ended_by_silence,
         }
     }
 
@@ -507,6 +513,7 @@ impl History {
             attempt: 0,
             state: OfferState::Bidding,
             ended: None,
+            ended_by_silence: false,
             last_abort: None,
             ways: Vec::new(),
             links: BTreeMap::new(),

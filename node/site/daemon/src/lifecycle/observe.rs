@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use godwit_api::text_causes::LOST_IN_MOVE;
 use godwit_containers::State;
 use godwit_containers::traits::{ExitDetails, ExitOrigin, LifecycleOps, StateOps};
 use godwit_os::deadline::scaled;
@@ -18,7 +19,6 @@ use crate::activity::{Activity, Request};
 use crate::failover::ProtectionReport;
 use crate::loop_core::LoopCore;
 use crate::problem::in_time;
-use crate::states::LOST_IN_MOVE;
 use crate::states::report::{Condition, ENTRIES_MAX, Entry, Fault, Report};
 
 /// The interval at which a container that does not run is inspected again. It may have been removed from the engine.

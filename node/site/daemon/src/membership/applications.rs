@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use godwit_api::acting;
-use godwit_api::error::{ApiProblem, Kind};
+use godwit_api::error::{ApiProblem, Code, Kind};
 use godwit_api::view::{InvitationState, ProposalState, ProposedChange};
 use godwit_config::storage::genesis;
 use godwit_ledger::genesis::VersionedGenesis;
@@ -20,7 +20,7 @@ use tracing::info;
 
 use super::invitations::{find, spent};
 use super::issued::{Issued, Use};
-use super::wire::{ALREADY_MEMBER, Admission, Application, Welcome};
+use super::wire::{Admission, Application, Welcome};
 use super::{Governance, conflict};
 
 /// Delay before each answer to a join request. With at most two streams for an invitation, it limits the holder's request rate.
@@ -134,7 +134,9 @@ fn check_applicant(state: &State, issued: &Issued, member: &Member, is_name_take
         );
     }
     if state.member(&member.site).is_some() {
-        return Err(conflict(ALREADY_MEMBER).remedy("start it with `godwit up`"));
+        return Err(conflict("this site is a member of the mesh already")
+            .code(Code::AlreadyMember)
+            .remedy("start it with `godwit up`"));
     }
     if member.role != issued.role && (member.role != Role::Observer || issued.ephemeral) {
         return Err(conflict("the invitation does not give that role").remedy("leave `--role` out"));

@@ -159,9 +159,6 @@ pub struct OperatorApproval {
     pub mandate: Option<Signed<Mandate>>,
 }
 
-/// The refusal of an applicant that another invitation has admitted. `godwit join` knows it by this text.
-pub const ALREADY_MEMBER: &str = "this site is a member of the mesh already";
-
 /// The content of an invitation's token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Invitation {

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures::{SinkExt, StreamExt};
 use godwit_api::acting;
 use godwit_api::caller::Caller;
-use godwit_api::error::{ApiProblem, Kind, UNREACHABLE};
+use godwit_api::error::{ApiProblem, Code, Kind};
 use godwit_api::operation::{Operation, unexpected};
 use godwit_api::view::{ExecInput, ExecOutput};
 use godwit_net::{OpenError, PeerStream, Protocol, Refusal, framing, greet};
@@ -195,6 +195,7 @@ fn quoted(problem: &ApiProblem, name: &str) -> ApiProblem {
     let kind = if problem.kind == Kind::Unauthorized { Kind::Failed } else { problem.kind };
     ApiProblem {
         kind,
+        code: problem.code,
         error: format!("at {name}: {}", plain(&problem.error)),
         remedy: problem.remedy.as_deref().map(plain),
     }
@@ -241,7 +242,8 @@ fn unopened(name: &str, error: &OpenError) -> ApiProblem {
 }
 
 fn unreachable(name: &str) -> ApiProblem {
-    ApiProblem::new(Kind::Unavailable, format!("{name} {UNREACHABLE}"))
+    ApiProblem::new(Kind::Unavailable, format!("{name} is not reachable from this site"))
+        .code(Code::SiteUnreachable)
         .remedy("`godwit sites` shows which sites are connected")
 }
 
@@ -251,9 +253,11 @@ mod tests {
 
     #[test]
     fn another_sites_problem_cannot_control_the_terminal_or_sign_the_user_out() {
-        let problem = ApiProblem::new(Kind::Unauthorized, "\x1b[2Jgone").remedy("x".repeat(1 << 20));
+        let problem =
+            ApiProblem::new(Kind::Unauthorized, "\x1b[2Jgone").code(Code::StillRunning).remedy("x".repeat(1 << 20));
         let quoted = quoted(&problem, "faro");
         assert_eq!((quoted.kind, quoted.error.as_str()), (Kind::Failed, "at faro: ?[2Jgone"));
+        assert_eq!(quoted.code, Some(Code::StillRunning));
         assert_eq!(quoted.remedy.unwrap().len(), 2048);
     }
 }

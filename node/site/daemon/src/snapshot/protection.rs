@@ -1,5 +1,6 @@
 //! Derives the containers' failover protection status for API views, the health report and metrics.
 
+use godwit_api::text_causes::FaultCause;
 use godwit_api::view::{ContainerState, MemoryLossView, OnSiteLoss, Problem, ProtectionView, TakeoverView};
 use godwit_ledger::state::Container;
 use godwit_options::clock::now;
@@ -10,7 +11,6 @@ use super::Snapshot;
 use crate::metrics::Metrics;
 use crate::problem::LOSS_REMEDY;
 use crate::states::StateTable;
-use crate::states::report::{PAUSED, UNFIT_STANDBY};
 
 /// A standby's checkpoint is overdue when it is older than three checkpoint intervals plus this margin.
 const OVERDUE: Millis = Millis(10_000);
@@ -80,9 +80,10 @@ impl Snapshot {
             }),
         };
         let fault = states.fault(&known.owner, id);
-        let is_unfit = fault.is_some_and(|fault| fault.starts_with(UNFIT_STANDBY));
+        let cause = fault.map(FaultCause::of);
+        let is_unfit = cause == Some(FaultCause::UnfitStandby);
         let problem = match (lack, fault) {
-            (Some(lack), Some(PAUSED)) => Some(format!("{PAUSED}, and {lack}")),
+            (Some(lack), Some(fault)) if cause == Some(FaultCause::Paused) => Some(format!("{fault}, and {lack}")),
             (Some(lack), Some(fault)) => Some(format!("{lack}: {fault}")),
             (lack, fault) => lack.or(fault.map(str::to_owned)),
         };

@@ -19,6 +19,7 @@ use std::sync::Arc;
 
 use ending::Ending;
 pub(super) use exchange::Subscriptions;
+use godwit_api::text_causes::FaultCause;
 use godwit_api::view::{BackupStatus, ContainerState, EndCause, Health, Problem, StepView, TimelineView};
 use godwit_ledger::state::Container;
 use godwit_protocol::{ContainerId, SiteId, Time};
@@ -27,10 +28,6 @@ use report::{Condition, CopyEntry, EarlyExit, Report};
 use tokio::sync::watch;
 
 use super::history::History;
-
-/// The stop reason of a member that died between the restore of its group and its own release.
-pub(crate) const LOST_IN_MOVE: &str =
-    "not resumed with its group, and has lost its memory; `godwit start` starts it from its files";
 
 /// A site's report with its containers' endings and its ports, of which a site of an earlier release sends none.
 #[derive(Debug, PartialEq, Eq)]
@@ -179,8 +176,7 @@ impl StateTable {
 
     fn reported(&self, owner: &SiteId, id: &ContainerId, is_stop: bool) -> Option<&str> {
         let faults = self.0.get(owner)?.faults.iter().filter(|fault| fault.container == *id);
-        let stops = |why: &str| why.starts_with(super::disk::STOP_PREFIX) || why == LOST_IN_MOVE;
-        faults.map(|fault| fault.why.as_str()).find(|why| stops(why) == is_stop)
+        faults.map(|fault| fault.why.as_str()).find(|why| (FaultCause::of(why) == FaultCause::Stopped) == is_stop)
     }
 
     /// The containers that have exited at a site right after arriving.
@@ -231,7 +227,7 @@ impl StateTable {
     /// Whether a container's owner has reported that it is cut off for want of a lease.
     pub fn is_paused(&self, known: &Container, state: ContainerState) -> bool {
         matches!(state, ContainerState::Running | ContainerState::Moving)
-            && self.fault(&known.owner, &known.register.container) == Some(report::PAUSED)
+            && self.fault(&known.owner, &known.register.container).map(FaultCause::of) == Some(FaultCause::Paused)
     }
 
     /// Whether a container's owner has reported that it sleeps. It counts as running, since it answers.

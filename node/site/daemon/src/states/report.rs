@@ -50,18 +50,12 @@ pub struct CopyEntry {
     pub content: Content,
 }
 
-/// The beginning of a [`Fault`] by which an owner says that its standby's machine could not resume the container.
-pub(crate) const UNFIT_STANDBY: &str = "its standby cannot resume it: ";
-
-/// The [`Fault`] of a container whose lease has run out. Earlier releases send the same text.
-pub(crate) const PAUSED: &str = "it is cut off and paused: its site has no lease from the validators";
-
 /// Why a container is cut off, gets no checkpoint, or does not come up after a takeover.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fault {
     /// The container whose protection does not work.
     pub container: ContainerId,
-    /// The cause of the fault, as text for operators.
+    /// The cause of the fault, as text for operators. `FaultCause::of` gives its type.
     pub why: Text<320>,
 }
 

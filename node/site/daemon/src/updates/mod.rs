@@ -186,7 +186,8 @@ impl Lifecycle {
         if let Err(failure) = &mut tried
             && self.protector.event_loop.ask(move |failover, core| failover.has_paused_since(core, began)).await?
         {
-            failure.reason = format!("{}, {}", failure.reason, godwit_api::view::WITHOUT_LEASE);
+            failure.reason += ", while its site had no lease for protected containers";
+            failure.lease_lapsed = true;
         }
         let has_failed = tried.is_err();
         let mut failure = tried.err().unwrap_or_else(|| Failure::new("its site has lost the container meanwhile"));

@@ -39,6 +39,8 @@ pub(crate) struct Failure {
     pub stays: bool,
     /// Whether the update's task has ended with an earlier process of the site.
     pub is_interruption: bool,
+    /// Whether the site had no lease for protected containers during the trial.
+    pub lease_lapsed: bool,
 }
 
 impl Failure {

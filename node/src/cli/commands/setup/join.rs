@@ -5,11 +5,9 @@ use std::time::Duration;
 
 use clap::Args;
 use ed25519_dalek::SigningKey;
-use godwit_api::error::{ApiProblem, Kind};
+use godwit_api::error::{Code, Kind};
 use godwit_config::storage::{genesis, json, operator, recoveries};
-use godwit_daemon::membership_wire::{
-    ADMISSION_MAX, ALREADY_MEMBER, Admission, Application, Invitation, Token, Welcome, ask,
-};
+use godwit_daemon::membership_wire::{ADMISSION_MAX, Admission, Application, Invitation, Token, Welcome, ask};
 use godwit_net::invited::{CallError, call};
 use godwit_options::clock::now;
 use godwit_options::error::chain;
@@ -145,12 +143,14 @@ async fn enter(files: &mut SiteFiles, wanted: &UnfinishedJoin, site: &SiteArgs, 
         .map_err(|source| CliError::Encode { what: "the application", source })?;
     let welcome = match apply(&signed, &secret, &application.into_signed(), out).await {
         // The inviter's remedy, `godwit up`, needs the genesis.
-        Err(error) if is_already_member(&error) && !files.config.genesis.exists() => {
+        Err(CliError::Api(ApiError::Refused(problem)))
+            if problem.code == Some(Code::AlreadyMember) && !files.config.genesis.exists() =>
+        {
             let remedy = format!(
                 "repeat `godwit join` with the invitation that has admitted it. Without that one, run \
                  `godwit member remove {id}` at a site of the mesh, and then this command again"
             );
-            return Err(ApiError::Refused(ApiProblem::new(Kind::Conflict, ALREADY_MEMBER).remedy(remedy)).into());
+            return Err(ApiError::Refused(problem.remedy(remedy)).into());
         }
         answer => answer?,
     };
@@ -170,7 +170,7 @@ async fn enter(files: &mut SiteFiles, wanted: &UnfinishedJoin, site: &SiteArgs, 
 }
 
 fn is_already_member(error: &CliError) -> bool {
-    matches!(error, CliError::Api(ApiError::Refused(problem)) if problem.error == ALREADY_MEMBER)
+    matches!(error, CliError::Api(ApiError::Refused(problem)) if problem.code == Some(Code::AlreadyMember))
 }
 
 fn refused(reason: &dyn std::fmt::Display, remedy: &str) -> CliError {

@@ -148,6 +148,11 @@ async fn change_fleet(
         ChangeFleet { stopped: Some(verb == Verb::Stop), restart: verb == Verb::Restart, ..ChangeFleet::default() };
     let changed = carry_out(api, Some(fleet), &request, wait, out).await;
     changed.and_then(|(_, failure)| failure.map_or(Ok(()), Err)).map_err(|failure| {
-        ApiError::Refused(ApiProblem { kind: Kind::Failed, error: chain(&failure), remedy: failure.remedy() })
+        ApiError::Refused(ApiProblem {
+            kind: Kind::Failed,
+            code: None,
+            error: chain(&failure),
+            remedy: failure.remedy(),
+        })
     })
 }

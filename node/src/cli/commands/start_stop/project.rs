@@ -3,9 +3,8 @@
 //! Invariant: the failure of one service keeps no other from its change.
 
 use futures::future::join_all;
-use godwit_api::error::Kind;
+use godwit_api::error::Code;
 use godwit_api::view::{ContainerView, JobView, SpecView};
-use godwit_containers::ErrorKind;
 use godwit_options::RunOptions;
 use godwit_project::client::ApiClient;
 use godwit_project::compose::Condition;
@@ -120,6 +119,5 @@ async fn change_service(
 }
 
 fn is_running_already(error: &ApiError) -> bool {
-    let cause = ErrorKind::StillRunning.to_string();
-    matches!(error, ApiError::Refused(problem) if problem.kind == Kind::Conflict && problem.error.contains(&cause))
+    matches!(error, ApiError::Refused(problem) if problem.code == Some(Code::StillRunning))
 }

@@ -12,9 +12,9 @@ use crate::criu::Tree;
 use crate::dirty::target::status_line;
 use crate::inventory::connections::has_queued_errors;
 use crate::inventory::descriptors::{self, Descriptor, field};
-use crate::inventory::{Obstacle, Terms, segments, sockets, timerfd};
+use crate::inventory::{Obstacle, ObstacleKind, Remedy, Terms, segments, sockets, timerfd};
 
-const TURN_OFF: &str = "turn that feature off, or use `migrate --force`";
+const TURN_OFF: Remedy<'static> = Remedy(ObstacleKind::Container, "turn that feature off, or use `migrate --force`");
 
 /// The options that no repair sets, because they can need a capability.
 const PRIVILEGED: [(&str, c_int, c_int); 6] = [
@@ -88,7 +88,8 @@ fn in_socket(pid: u32, socket: &OwnedFd, terms: Terms) -> Option<Obstacle> {
     };
     let kind = number(SOL_SOCKET, libc::SO_TYPE);
     if kind == libc::SOCK_STREAM && has_urgent_data(socket) {
-        return loss("has unread urgent data", "have it read them, or use `migrate --force`").map(Obstacle::passing);
+        return loss("has unread urgent data", Remedy::from("have it read them, or use `migrate --force`"))
+            .map(Obstacle::passing);
     }
     if let Some(name) = (!terms.has_repairs()).then(|| sockets::newer_option(socket.as_fd())).flatten() {
         return loss(&format!("has a socket with {name}"), NEEDS_REPAIRS);
@@ -104,7 +105,10 @@ fn in_socket(pid: u32, socket: &OwnedFd, terms: Terms) -> Option<Obstacle> {
     // The kernel hides a peer whose port is 0, but only a connected socket has a path MTU.
     let has_route = || number(IPPROTO_IP, libc::IP_MTU) != 0 || number(IPPROTO_IPV6, libc::IPV6_MTU) != 0;
     if (is_icmp || kind == libc::SOCK_RAW) && has_route() && rustix::net::getpeername(socket).is_err() {
-        return loss("has a connected raw or ping socket", "have it use sendto(2), or use `migrate --force`");
+        return loss(
+            "has a connected raw or ping socket",
+            Remedy::from("have it use sendto(2), or use `migrate --force`"),
+        );
     }
     (is_icmp && !name.ip().is_unspecified() && !terms.has_patches())
         .then(|| Obstacle::of(pid, "has an ICMP socket that would lose its address", NEEDS_PATCHES))

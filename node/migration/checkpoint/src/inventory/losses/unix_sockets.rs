@@ -17,12 +17,12 @@ use super::fifos::events;
 use crate::criu::Tree;
 use crate::dirty::target::status_line;
 use crate::inventory::descriptors::{self, Descriptor};
-use crate::inventory::{Obstacle, Terms, sockets, unix_backlog};
+use crate::inventory::{Obstacle, ObstacleKind, Remedy, Terms, sockets, unix_backlog};
 
 /// The ioctl that opens a socket's file with `O_PATH`.
 const SIOCUNIXFILE: libc::Ioctl = 0x89E0;
 
-const WAIT: &str = "try again later, or use `migrate --force`";
+const WAIT: Remedy<'static> = Remedy(ObstacleKind::Container, "try again later, or use `migrate --force`");
 
 /// A socket, and the first process that holds it.
 struct UnixSocket<'a> {
@@ -68,7 +68,7 @@ impl<'a> UnixSocket<'a> {
         })
     }
 
-    fn loss(&self, object: impl Into<String>, remedy: &str) -> Obstacle {
+    fn loss<'r>(&self, object: impl Into<String>, remedy: impl Into<Remedy<'r>>) -> Obstacle {
         Obstacle::of(self.descriptor.pid, object, remedy)
     }
 

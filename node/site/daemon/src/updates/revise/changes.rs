@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use godwit_api::error::{ApiProblem, Kind};
+use godwit_api::error::{ApiProblem, Code, Kind};
 use godwit_api::revision::variable_name;
-use godwit_api::view::{Deploy, NOT_REVISABLE};
+use godwit_api::view::Deploy;
 use godwit_ledger::state::State;
 use godwit_options::OnDrain;
 use godwit_protocol::bounded::Text;
@@ -131,8 +131,11 @@ pub(crate) fn check_fixed(
         ("address", asked.map(Address).is_some_and(is_other)),
     ];
     match fixed.into_iter().find(|(_, differs)| *differs) {
-        Some((field, _)) => Err(ApiProblem::new(Kind::Conflict, format!("{NOT_REVISABLE} a container's {field}"))
-            .remedy("remove it and deploy it again; its named volumes stay at its site")),
+        Some((field, _)) => {
+            Err(ApiProblem::new(Kind::Conflict, format!("an update cannot change a container's {field}"))
+                .code(Code::NeedsNewContainer)
+                .remedy("remove it and deploy it again; its named volumes stay at its site"))
+        }
         None => Ok(()),
     }
 }

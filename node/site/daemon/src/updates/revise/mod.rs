@@ -22,15 +22,13 @@ use std::sync::Arc;
 
 use changes::Changes;
 use godwit_api::caller::Caller;
-use godwit_api::error::{ApiProblem, Kind};
+use godwit_api::error::{ApiProblem, Code, Kind};
 use godwit_api::lasting::{LastingSettings, Source};
 use godwit_api::operation::revision::RevisionOrder;
 use godwit_api::operation::{Operation, Target};
 use godwit_api::revision::{ImageWish, RevisionDraft};
 use godwit_api::tenancy::Tenancy;
-use godwit_api::view::{
-    Deploy, NOT_REVISABLE, Revise, Revised, RevisionOutcome, RevisionState, RevisionView, Rollback, VolumeView,
-};
+use godwit_api::view::{Deploy, Revise, Revised, RevisionOutcome, RevisionState, RevisionView, Rollback, VolumeView};
 use godwit_containers::Spec;
 use godwit_ledger::refusal::Refusal;
 use godwit_ledger::state::{State, StoredRevision};
@@ -226,6 +224,7 @@ impl Commands {
         let recreates = changes.restarts && !keeps_layer;
         (revised.changes, revised.restarts, revised.recreates) = (changes.fields.clone(), changes.restarts, recreates);
         revised.notes.extend(passed_over.clone());
+        revised.stale_tag_note.clone_from(&passed_over);
         if changes.fields.is_empty() {
             if may_wait && !draft.is_dry_run {
                 self.cancel_waiting(&mut revised, &caller).await?;
@@ -255,7 +254,8 @@ impl Commands {
                 _ => problem,
             })?;
         revised.recreates = recreates;
-        revised.notes.extend(passed_over);
+        revised.notes.extend(passed_over.clone());
+        revised.stale_tag_note = passed_over;
         if matches!(draft.image, ImageWish::OfRevision(_)) && revised.restarts {
             revised
                 .notes
@@ -368,7 +368,9 @@ fn check_revisable(state: &State, container: &ContainerId) -> Result<(), ApiProb
     } else {
         return unless_offered(state.check_may_revise(container));
     };
-    Err(ApiProblem::new(Kind::Conflict, format!("{NOT_REVISABLE} {what}")).remedy(remedy))
+    Err(ApiProblem::new(Kind::Conflict, format!("an update cannot change {what}"))
+        .code(Code::NeedsNewContainer)
+        .remedy(remedy))
 }
 
 fn rollback_target(state: &State, container: &ContainerId, to: Option<u32>) -> Result<u32, ApiProblem> {

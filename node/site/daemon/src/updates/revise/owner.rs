@@ -276,11 +276,14 @@ impl Commands {
 }
 
 /// The answer to an update that has failed. `revised` names the revision that is in force.
-pub(super) fn rolled_back(mut revised: Revised, Failure { reason, detail, log, unrevived, .. }: Failure) -> Revised {
+pub(super) fn rolled_back(
+    mut revised: Revised,
+    Failure { reason, detail, log, unrevived, lease_lapsed, .. }: Failure,
+) -> Revised {
     let base = revised.revision;
     revised.notes.extend(unrevived.map(|problem| format!("revision {base} does not start either: {}", problem.error)));
     let reason = Some(detail.map_or_else(|| reason.clone(), |detail| format!("{reason}: {detail}")));
-    Revised { outcome: RevisionOutcome::RolledBack, reason, log, ..revised }
+    Revised { outcome: RevisionOutcome::RolledBack, reason, log, lease_lapsed, ..revised }
 }
 
 /// The error of an update that has failed, and whose revision stays in force.

@@ -13,7 +13,6 @@ use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::lasting::IMAGE;
 use godwit_api::operation::{Operation, Target};
 use godwit_api::revision::{ImageWish, RevisionDraft};
-use godwit_api::view::STALE_TAG;
 use godwit_containers::containers::UpdateOps;
 use godwit_containers::image::book::Arrival;
 use godwit_ledger::state::State;
@@ -54,7 +53,7 @@ impl Commands {
         }
         let Some(own) = self.own_image(name.clone()).await.filter(|own| *own != present) else { return Ok(None) };
         let Some(age) = self.staleness(own, present).await else { return Ok(None) };
-        let reason = format!("{STALE_TAG} {name} is {age} than the image that runs");
+        let reason = format!("this site's image {name} is {age} than the image that runs");
         let remedy = format!(
             "get a newer one here, or run this one with `godwit update --image sha256:{own}` or `godwit apply --build`"
         );
