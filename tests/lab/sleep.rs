@@ -183,26 +183,63 @@ fn a_lone_site_keeps_its_containers_memory_through_a_reboot() -> Result<()> {
 }
 
 #[test]
-fn a_checkpoint_that_does_not_fit_is_never_resumed_and_its_loss_is_reported() -> Result<()> {
+fn a_checkpoint_that_cannot_be_resumed_is_kept_unless_its_container_has_run() -> Result<()> {
     let mesh = Mesh::joined_in_lab(&[], &[Settings::usual().with("ready_sleepers", 0)])?;
     let node = mesh.node(1);
     node.site().lab().injects_faults();
     let (_, workload) = mesh.deploy(node, node, &Load::new("one", 16).with("--volume", "data:/data"))?;
     let pages = "$(find /var/lib/godwit -path '*/sleep/*' -size +8M)";
-    for (number, (harm, reported)) in (1..).zip([
-        ("date >$(dirname $(find /var/lib/docker/godwit -type f -name journal))/new".to_owned(), "files were changed"),
-        (format!("dd if=/dev/urandom of={pages} bs=4k seek=2000 count=1 conv=notrunc"), "damaged"),
-        ("docker start $(docker ps -aq)".to_owned(), "started through its engine"),
-    ]) {
+    let damage = format!("dd if=/dev/urandom of={pages} bs=4k seek=2000 count=1 conv=notrunc");
+    workload.acknowledge(1)?;
+
+    // A sleeper that has not run keeps its checkpoint, and wakes from it once the cause is gone.
+    let sleeps_on = |command: &str, cause: &str| {
+        mesh.until("it refuses to wake", LONG, |_| {
+            let refusal = format!("{:#}", node.say(&[command, "one"]).err().context("it runs")?);
+            ensure!(refusal.contains(cause) && refusal.contains("`godwit stop` it"), "{refusal}");
+            node.complains(&format!("one does not wake: {cause}"))
+        })?;
+        has_no_process(node)
+    };
+    let (before, stray) = (workload.remember()?, "$(dirname $(find /var/lib/docker/godwit -type f -name journal))/new");
+    node.say(&["sleep", "one"])?;
+    node.site().shell(&format!("date >{stray}"))?;
+    sleeps_on("wake", "its files were changed")?;
+    node.site().shell(&format!("rm {stray}"))?;
+    node.say(&["wake", "one"])?;
+    workload.check(&before).context("after a stray file")?;
+
+    node.say(&["sleep", "one"])?;
+    node.power_cycle()?;
+    node.site().shell(&format!("cp {pages} /tmp/pages; {damage}"))?;
+    sleeps_on("start", "a page of its checkpoint is damaged")?;
+    node.site().shell(&format!("cp /tmp/pages {pages}"))?;
+    node.say(&["wake", "one"])?;
+    workload.check(&before).context("after a damaged page")?;
+
+    // A container that has run when the harm is found loses its memory.
+    for (number, (harm, reported)) in
+        (2..).zip([(damage.as_str(), "damaged"), ("docker start $(docker ps -aq)", "started through its engine")])
+    {
         workload.acknowledge(number)?;
         let before = workload.count()?;
         node.say(&["sleep", "one"])?;
-        node.site().shell(&harm)?;
+        node.site().shell(harm)?;
         drop(node.say(&["wake", "one"]));
         let after = mesh.until("it starts from its files", LONG, |_| workload.count())?;
         ensure!(after.instance != before.instance, "it has resumed after {harm}");
         mesh.until("the loss is reported", LONG, |_| node.complains(reported))?;
     }
+
+    // Only `stop` gives up a checkpoint that cannot be restored.
+    let before = workload.count()?;
+    node.say(&["sleep", "one"])?;
+    node.site().shell("echo x >$(find /var/lib/godwit -path '*/sleep/*' -name inventory.img)")?;
+    sleeps_on("wake", "")?;
+    node.say(&["stop", "one"]).and_then(|_| node.say(&["start", "one"]))?;
+    ensure!(mesh.until("it starts from its files", LONG, |_| workload.count())?.instance != before.instance);
+    node.complains("stopped without waking")?;
+
     node.say(&["sleep", "one"])?;
     node.site()
         .shell("for record in $(find /var/lib/godwit -path '*/sleep/*.json' -maxdepth 3); do echo x >$record; done")?;

@@ -85,6 +85,18 @@ impl PageFile {
         self.0.is_damaged.load(Ordering::Relaxed)
     }
 
+    /// Checks all pages against their CRCs.
+    ///
+    /// # Errors
+    /// If a page is damaged, or cannot be read.
+    pub fn verify(&self) -> io::Result<()> {
+        let (mut buffer, at_once) = (vec![0; PORTION], PORTION / page_bytes());
+        for (sums, first) in self.0.sums.chunks(at_once).zip((0..).step_by(at_once)) {
+            self.read_run(first, &mut buffer[..sums.len() * page_bytes()])?;
+        }
+        Ok(())
+    }
+
     /// Adds all pages to a pack, as a checkpoint of running processes has them, and returns their root.
     ///
     /// # Errors
@@ -198,6 +210,7 @@ mod tests {
         let (pages, mut read) = (PageFile::open(&path, u64::MAX).unwrap(), vec![1; own.len()]);
         pages.read(1, start, &mut read).unwrap();
         assert!(read == own && pages.ranges(1) == wanted && !pages.is_damaged());
+        pages.verify().unwrap();
         assert!(PageFile::open(&path, 3 * page_size()).is_err());
 
         let whole = std::fs::read(&path).unwrap();
@@ -207,6 +220,7 @@ mod tests {
             std::fs::write(&path, damaged).unwrap();
             let is_found = |pages: PageFile| pages.read(1, start, &mut read).is_err() && pages.is_damaged();
             assert!(PageFile::open(&path, u64::MAX).ok().is_none_or(is_found), "byte {at}");
+            assert!(PageFile::open(&path, u64::MAX).and_then(|pages| pages.verify()).is_err(), "byte {at}");
         }
     }
 }

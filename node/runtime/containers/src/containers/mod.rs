@@ -77,7 +77,7 @@ use parking_lot::{Mutex, MutexGuard};
 use pending_start::PendingStarts;
 pub use port_claims::{PortOwner, PortOwners};
 pub use ports::taken_ports;
-pub use sleep::{Sleep, SleepOps, Sleepers};
+pub use sleep::{Sleep, SleepOps, Sleepers, Stuck};
 use source::Precopy;
 pub use spec_dir::{read_terms, write_terms};
 pub use staged_volumes::stage_volumes;

@@ -63,7 +63,8 @@ impl Dependency {
     fn wait_limit(&self, core: &LoopCore) -> Option<Duration> {
         let (id, states) = (&self.container, core.states.table());
         let known = core.ledger.state().container(id)?;
-        let wakes = core.context.sleepers().of(id).is_some_and(|sleep| sleep.ends_at_boot);
+        let sleepers = core.context.sleepers();
+        let wakes = sleepers.of(id).is_some_and(|sleep| sleep.ends_at_boot) && sleepers.stuck(id).is_none();
         if core.owns(id) && (wakes || core.has(id, Activity::Revival)) {
             return Some(WAIT_MAX);
         }

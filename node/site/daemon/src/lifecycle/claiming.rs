@@ -78,7 +78,7 @@ impl Lifecycle {
                 let is_alone = self.context.ledger.borrow().group_members(&container).len() == 1;
                 let woken = self.wake_here(ask.container).await;
                 // These also end a container that cannot wake, which the runtime reports as a loss.
-                let may_stop = is_alone || self.context.sleepers().is_misfit(&container);
+                let may_stop = is_alone || self.context.sleepers().stuck(&container).is_some();
                 if woken.is_ok() || !(ask.request == Request::ForceRemove || is_stop && may_stop) {
                     return woken;
                 }

@@ -41,6 +41,14 @@ impl Lifecycle {
 
     /// Stops a container until its next start. The cause decides whether a job repeats its run then.
     pub async fn stop_for(&self, container: ContainerId, cause: StopCause) -> Result<(), ApiProblem> {
+        // Only an operator's stop gives up the memory of a sleeper that cannot be resumed.
+        if !matches!(cause, StopCause::Operator)
+            && self.context.sleepers().is_asleep(&container)
+            && let Err(problem) = self.wake_here(container).await
+            && self.context.sleepers().stuck(&container).is_some()
+        {
+            return Err(problem);
+        }
         self.context.sleepers().dismiss_loss(container);
         self.claim_then(container, Request::Stop, move |host, core, claim| {
             Ok(host.handle.begin_stop(core, claim, cause))

@@ -225,8 +225,12 @@ impl Snapshot {
             let remedy = "it has its files. This is shown for a day, or until it is stopped or removed".to_owned();
             (id, format!("{} has lost its memory in its sleep: {why}", name(&id)), Some(remedy))
         });
-        let troubles = parts.context.sleep_troubles.lock().clone().into_iter();
-        let troubles = troubles.map(|(id, (what, remedy))| (id, format!("{} {what}", name(&id)), remedy));
+        let (sleepers, mut troubles) = (parts.context.sleepers(), parts.context.sleep_troubles.lock().clone());
+        troubles.extend(sleepers.all().iter().filter_map(|sleep| {
+            let stuck = sleepers.stuck(&sleep.leader())?;
+            Some((sleep.leader(), (format!("does not wake: {}", stuck.reason), Some(stuck.remedy()))))
+        }));
+        let troubles = troubles.into_iter().map(|(id, (what, remedy))| (id, format!("{} {what}", name(&id)), remedy));
         let exposed = |part: Exposure| {
             part.all(&parts.context.config.run_dir).into_iter().filter(|(id, _)| states.contains_key(id))
         };

@@ -32,6 +32,8 @@ const FOLLOWING: (Duration, Duration) = (Duration::from_secs(2), Duration::from_
 /// The pause after a failure to wake, and after a failure to sleep, which may have frozen the container.
 const WAKE_RETRY: Retry = Retry::every(Duration::from_secs(3));
 const SLEEP_RETRY: Retry = Retry::every(Duration::from_secs(60));
+/// The pause after a failure to resume a checkpoint. Each attempt reads all its pages, and only a busy machine recovers by itself.
+const STUCK_RETRY: Retry = Retry::between(Duration::from_secs(10), Duration::from_secs(600));
 
 /// What the keeper knows of one sleep.
 struct Watch {
@@ -109,8 +111,16 @@ impl Lifecycle {
     async fn wake_wanted(&self, gateway: &Gateway, memory: &mut Memory<u64, Watch>) -> Outcome {
         let Memory { known: watches, tasks, backoffs } = memory;
         for (nonce, has_failed) in tasks.take_finished() {
-            // A sleep that outlasts a waking without a failure is in a handoff.
-            backoffs.fail(nonce, if has_failed { WAKE_RETRY } else { Retry::every(TICK_WITH_CLIENTS) }, Instant::now());
+            let sleepers = self.context.sleepers();
+            let is_stuck =
+                sleepers.all().iter().any(|its| its.nonce == nonce && sleepers.stuck(&its.leader()).is_some());
+            let retry = match (has_failed, is_stuck) {
+                (true, true) => STUCK_RETRY,
+                (true, false) => WAKE_RETRY,
+                // A sleep that outlasts a waking without a failure is in a handoff.
+                (false, _) => Retry::every(TICK_WITH_CLIENTS),
+            };
+            backoffs.fail(nonce, retry, Instant::now());
         }
         let is_unused = self.context.sleepers().all().is_empty();
         self.forget_past_troubles();

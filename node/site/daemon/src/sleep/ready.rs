@@ -44,6 +44,7 @@ impl Lifecycle {
         let waking = sleeps.iter().filter(|sleep| sleep.phase == Phase::Waking).map(|sleep| sleep.running().len());
         let in_use: usize = waking.sum();
         sleeps.retain(|sleep| sleepers.is_asleep(&sleep.leader()) && !sleep.ends_at_boot);
+        sleeps.retain(|sleep| sleepers.stuck(&sleep.leader()).is_none());
         sleeps.sort_by_cached_key(|sleep| Reverse(sleepers.asleep_since(sleep)));
         let (mut room, mut changes) = (self.context.config.ready_sleepers, Vec::new());
         for sleep in &sleeps {

@@ -47,6 +47,9 @@ impl Containers {
             (Some(_), None) => return Err(changed_since_offer("has fallen asleep")),
             _ => return Err(changed_since_offer("has woken")),
         };
+        if let Some(stuck) = self.sleepers.stuck(&container).filter(|stuck| !stuck.may_move) {
+            return Err(stuck.into());
+        }
         let agreed = crate::containers::read_terms(dir)?.forced(false);
         let needed = self.sleepers.checkpoint(container).processes()?.map(|its| its.terms);
         if plan.keeps_memory && needed.is_some_and(|needed| needed.common(agreed) != needed) {

@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use godwit_checkpoint::inventory::Obstacle;
 use godwit_protocol::machine::ProcessNeeds;
 use godwit_protocol::sleep::Phase;
 use godwit_protocol::{Address, Bytes, ContainerId};
@@ -24,12 +25,13 @@ use super::SleepCheckpoint;
 use crate::ErrorKind;
 use crate::containers::Config;
 use crate::containers::frozen_flag::named_in;
-use crate::disk::{list_dir, read_json, remove_tree, write_json_synced};
+use crate::disk::{list_dir, read_json, remove_tree, write_json, write_json_synced};
 use crate::tree_move::sync_name;
 
 const SLEEP: &str = "sleep";
 
-const MISFIT: &str = "misfit";
+/// The note with a sleeper's [`Stuck`].
+const STUCK: &str = "stuck";
 
 /// The time for which a loss of memory is reported.
 const REPORTED: Duration = Duration::from_secs(24 * 3600);
@@ -71,6 +73,31 @@ impl Sleep {
     /// The members whose processes are in the checkpoint.
     pub fn running(&self) -> Vec<ContainerId> {
         self.members.iter().filter(|member| member.memory.is_some()).map(|member| member.container).collect()
+    }
+}
+
+/// The reason why a sleeper's checkpoint cannot be resumed here. The sleeper keeps it until an operator gives it up: the container has
+/// had no stop signal, so its memory may hold the only copy of its last writes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Stuck {
+    pub reason: String,
+    /// Whether another site may be able to resume it.
+    pub may_move: bool,
+}
+
+impl Stuck {
+    pub fn remedy(&self) -> String {
+        let other = if self.may_move { ", or `godwit migrate` it to a site that fits" } else { "" };
+        format!(
+            "remove the cause and `godwit wake` it{other}. To give up its memory, and that of its group, `godwit stop` it; \
+             `godwit start` then starts each from its files"
+        )
+    }
+}
+
+impl From<Stuck> for ErrorKind {
+    fn from(stuck: Stuck) -> Self {
+        Obstacle::of_container(format!("sleeps on, because {}", stuck.reason), &stuck.remedy()).into()
     }
 }
 
@@ -169,14 +196,19 @@ impl Sleepers {
         !self.note(sleep.leader(), "boot").exists()
     }
 
-    /// Whether a waking since the boot has found that a sleeper's checkpoint does not fit this machine.
-    pub fn is_misfit(&self, member: &ContainerId) -> bool {
-        self.of(member).is_some_and(|sleep| self.note(sleep.leader(), MISFIT).exists())
+    /// What a waking since the boot has found wrong with a sleeper's checkpoint.
+    pub fn stuck(&self, member: &ContainerId) -> Option<Stuck> {
+        let sleep = self.of(member).filter(|sleep| sleep.phase == Phase::Asleep)?;
+        read_json(&self.note(sleep.leader(), STUCK)).ok()?
     }
 
-    pub(super) fn note_misfit(&self, sleep: &Sleep) {
-        drop(self.make_directories());
-        drop(fs::write(self.note(sleep.leader(), MISFIT), ""));
+    /// Records that a sleeper cannot be resumed, and returns the error that says so.
+    pub(super) fn note_stuck(&self, sleep: &Sleep, stuck: Stuck) -> ErrorKind {
+        let noted = self.make_directories().and_then(|()| write_json(&self.note(sleep.leader(), STUCK), &stuck));
+        if let Err(cause) = noted {
+            tracing::warn!(container = %sleep.leader(), %cause, "`godwit health` cannot show why a sleeper does not wake");
+        }
+        stuck.into()
     }
 
     /// Checkpoints hold memory, and with it secrets.
@@ -214,7 +246,7 @@ impl Sleepers {
         }
         self.by_member.lock().retain(|_, its| its.leader() != sleep.leader());
         let _ = fs::remove_file(self.note(sleep.leader(), "boot"));
-        let _ = fs::remove_file(self.note(sleep.leader(), MISFIT));
+        let _ = fs::remove_file(self.note(sleep.leader(), STUCK));
         for member in &sleep.members {
             drop(remove_tree(self.checkpoint(member.container).0).await);
         }

@@ -22,7 +22,7 @@ use godwit_protocol::capacity::Platform;
 use godwit_protocol::sleep::{Continuation, Phase};
 use godwit_protocol::{Address, ContainerId};
 
-pub use self::book::{Sleep, Sleepers};
+pub use self::book::{Sleep, Sleepers, Stuck};
 pub(super) use self::checkpoint::SleepCheckpoint;
 use super::Containers;
 use crate::blocking::{QUICK, TRANSFER, within};
@@ -36,8 +36,9 @@ pub trait SleepOps: Send + Sync {
     /// Puts a container, or all members of a group, to sleep. After an error they run on.
     fn sleep(&self, members: Vec<ContainerId>, platform: Platform, ends_at_boot: bool) -> Answer<'_, ()>;
 
-    /// Wakes a container with its group, and returns once they have all their pages. If they cannot be resumed they are started
-    /// from their files, and [`Sleepers::losses`] says why. On a machine that does not fit they sleep on. A no-op if they are awake.
+    /// Wakes a container with its group, and returns once they have all their pages. If they cannot be resumed they sleep on, and
+    /// [`Sleepers::stuck`] says why. Only if their checkpoint is void are they started from their files, and [`Sleepers::losses`] says
+    /// why. A no-op if they are awake.
     fn wake(&self, container: ContainerId, platform: Platform) -> Answer<'_, ()>;
 
     /// Has the engine start a sleeper and its group up to their restore, so that they wake sooner. A no-op if they are awake.

@@ -5,12 +5,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use godwit_checkpoint::inventory::Obstacle;
 use godwit_protocol::ContainerId;
 use godwit_protocol::capacity::Platform;
 use godwit_protocol::sleep::Phase;
 
-use super::book::Sleep;
+use super::book::{Sleep, Stuck};
 use super::wake::Failure;
 use crate::blocking::on_thread;
 use crate::containers::Containers;
@@ -41,7 +40,9 @@ impl Containers {
         let Some(sleep) = sleep else { return Ok(()) };
         match self.enter_members(&sleep, &platform).await {
             Ok(_) => Ok(()),
-            Err(Failure::Passing(cause) | Failure::Lasting(cause)) => self.settle_asleep(&sleep).await.and(Err(cause)),
+            Err(Failure::Passing(cause) | Failure::Lasting(cause) | Failure::Void(cause)) => {
+                self.settle_asleep(&sleep).await.and(Err(cause))
+            }
         }
     }
 
@@ -82,6 +83,12 @@ impl Containers {
             return Ok(starts);
         }
         self.end_processes(sleep).await?;
+        for member in &sleep.members {
+            if self.expect(member.container).await.map_err(Failure::of)?.state == State::Running {
+                let reason = "it was started through its engine while it slept".into();
+                return Err(Failure::Void(ErrorKind::StateLost { reason }));
+            }
+        }
         let mut streams = Vec::new();
         for container in sleep.running() {
             let checkpoint = self.sleepers.checkpoint(container);
@@ -92,24 +99,14 @@ impl Containers {
                 .map_err(|cause| self.unadmitted(sleep, cause))?;
             streams.push((container, processes.stdio));
         }
-        for member in &sleep.members {
-            if self.expect(member.container).await.map_err(Failure::of)?.state == State::Running {
-                let reason = "it was started through its engine while it slept".into();
-                return Err(Failure::Lasting(ErrorKind::StateLost { reason }));
-            }
-        }
         self.route_members(sleep).await?;
         self.free_reserved_ports(sleep);
         Ok(all(streams.iter().map(|(container, stdio)| self.begin_start(*container, stdio))).await?)
     }
 
-    /// Lets a sleeper whose checkpoint does not fit this machine sleep on. It has had no stop signal, so its memory may hold the only
-    /// copy of its last writes.
+    /// Lets a sleeper whose checkpoint does not fit this machine sleep on, without a further attempt.
     fn unadmitted(&self, sleep: &Sleep, cause: ErrorKind) -> Failure {
-        let ErrorKind::Unsupported(misfit) = cause else { return Failure::of(cause) };
-        self.sleepers.note_misfit(sleep);
-        let remedy = "`godwit migrate` it to a site that fits. To give up its memory, and that of its group, `godwit stop` it; \
-                      `godwit start` then starts each from its files";
-        Failure::Passing(Obstacle::of_container(format!("sleeps on, because {misfit}"), remedy).into())
+        let ErrorKind::Unsupported(reason) = cause else { return Failure::of(cause) };
+        Failure::Passing(self.sleepers.note_stuck(sleep, Stuck { reason, may_move: true }))
     }
 }

@@ -1,4 +1,6 @@
 //! Wakes a sleeper: restores it into its exited container, voids its checkpoint, lets it run, and then reads its pages.
+//!
+//! Invariant: a failure to wake deletes no valid checkpoint.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -11,7 +13,7 @@ use godwit_protocol::ContainerId;
 use godwit_protocol::capacity::Platform;
 use godwit_protocol::sleep::Phase;
 
-use super::book::Sleep;
+use super::book::{Sleep, Stuck};
 use super::checkpoint::Processes;
 use super::reach;
 use crate::blocking::on_thread;
@@ -25,7 +27,7 @@ use crate::migration::saved::PageServer;
 use crate::migration::slept::await_due_timers;
 use crate::{Deploy, ErrorKind, State};
 
-/// How often a restore is tried before the memory counts as lost. CRIU may miss its deadline on a busy machine.
+/// How often a restore is tried before the sleeper counts as [`Stuck`]. CRIU may miss its deadline on a busy machine.
 const ATTEMPTS: u32 = 3;
 
 /// The interval at which the file of pages is asked whether it has met a damaged one.
@@ -47,14 +49,20 @@ struct Waking {
 pub(super) enum Failure {
     /// The engine or the site cannot run it now, so it sleeps on.
     Passing(ErrorKind),
-    /// Its checkpoint is of no use here.
+    /// Its checkpoint cannot be resumed here.
     Lasting(ErrorKind),
+    /// Its engine has started or removed it, so no site can resume its checkpoint.
+    Void(ErrorKind),
 }
 
 impl Failure {
     /// Judges a failure to read or restore the checkpoint.
     pub(super) fn of(cause: ErrorKind) -> Self {
-        if may_pass(&cause) { Self::Passing(cause) } else { Self::Lasting(cause) }
+        match cause {
+            ErrorKind::Absent => Self::Void(cause),
+            _ if may_pass(&cause) => Self::Passing(cause),
+            _ => Self::Lasting(cause),
+        }
     }
 }
 
@@ -78,7 +86,7 @@ impl From<ErrorKind> for Failure {
 
 impl Containers {
     pub(super) async fn wake_group(&self, container: ContainerId, platform: Platform) -> Result<(), ErrorKind> {
-        let mut attempt = 1;
+        let mut attempt = if self.sleepers.stuck(&container).is_some() { ATTEMPTS } else { 1 };
         while let Some(sleep) = self.sleepers.of(&container) {
             if sleep.phase == Phase::Falling {
                 return self.stay_awake(&sleep).await;
@@ -93,13 +101,20 @@ impl Containers {
             match failure {
                 Failure::Passing(cause) if is_valid => return self.settle_asleep(&sleep).await.and(Err(cause)),
                 Failure::Passing(cause) => return Err(cause),
-                Failure::Lasting(cause)
+                Failure::Lasting(cause) | Failure::Void(cause)
                     if attempt < ATTEMPTS && !matches!(cause, ErrorKind::StateLost { .. } | ErrorKind::PagesLost) =>
                 {
                     tracing::info!(%container, %cause, attempt, "cannot restore a sleeper: trying again");
                     attempt += 1;
                 }
-                Failure::Lasting(cause) => return self.start_without_memory(&sleep, cause).await,
+                Failure::Lasting(cause) if is_valid => {
+                    let may_move = !matches!(cause, ErrorKind::StateLost { .. });
+                    let refusal = self.sleepers.note_stuck(&sleep, Stuck { reason: reason_of(cause), may_move });
+                    return self.settle_asleep(&sleep).await.and(Err(refusal));
+                }
+                Failure::Lasting(cause) | Failure::Void(cause) => {
+                    return self.start_without_memory(&sleep, cause).await;
+                }
             }
         }
         Ok(())
@@ -150,6 +165,16 @@ impl Containers {
         self.work_dir(sleep.running().first().copied().unwrap_or(sleep.leader())).root().join("checked")
     }
 
+    /// Reads all pages of a checkpoint that has been through a shutdown, a reboot or a failed waking. Once the members run it is
+    /// void, and a damaged page costs them their memory. Other wakings must not take as long as the memory is large.
+    async fn verify_pages(&self, sleep: &Sleep, members: &[Waking]) -> Result<(), ErrorKind> {
+        if sleep.ends_at_boot || self.sleepers.has_rebooted(sleep) || self.sleepers.stuck(&sleep.leader()).is_some() {
+            let files = members.iter().map(|member| member.pages.clone());
+            all(files.map(|pages| on_thread(move || pages.verify().map_err(|_| damaged())))).await?;
+        }
+        Ok(())
+    }
+
     /// Restores all members through every step that can fail, and holds them before their first instruction.
     async fn restore_sleeper(
         &self,
@@ -159,6 +184,7 @@ impl Containers {
     ) -> Result<(), ErrorKind> {
         let (note, deploys) = (self.restore_note(sleep), Vec::from_iter(members.iter().map(|one| &one.deploy)));
         self.check_files_unchanged(sleep).await?;
+        self.verify_pages(sleep, members).await?;
         std::fs::write(&note, "").map_err(ErrorKind::io("write", &note))?;
         for member in &sleep.members {
             let (checkpoint, shm) = (self.sleepers.checkpoint(member.container), self.carried_shm(member.container)?);
@@ -245,13 +271,9 @@ impl Containers {
         }
     }
 
-    /// Reports the loss of a sleeper's memory, and starts from their files the members that do not run whole.
+    /// Reports the loss of a void checkpoint's memory, and starts from their files the members that do not run whole.
     async fn start_without_memory(&self, sleep: &Sleep, cause: ErrorKind) -> Result<(), ErrorKind> {
-        let reason = match cause {
-            ErrorKind::StateLost { reason } | ErrorKind::Unsupported(reason) => reason,
-            other => chain(&other),
-        };
-        self.sleepers.note_loss(sleep, &reason);
+        self.sleepers.note_loss(sleep, &reason_of(cause));
         self.end_processes(sleep).await?;
         self.sleepers.enter(&Sleep { phase: Phase::Waking, ..sleep.clone() })?;
         self.free_reserved_ports(sleep);
@@ -285,6 +307,13 @@ impl Containers {
             Err(ErrorKind::StillRunning) => Ok(()),
             started => started,
         }
+    }
+}
+
+fn reason_of(cause: ErrorKind) -> String {
+    match cause {
+        ErrorKind::StateLost { reason } | ErrorKind::Unsupported(reason) => reason,
+        other => chain(&other),
     }
 }
 
