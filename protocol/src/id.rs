@@ -19,18 +19,9 @@ pub struct NotAnId {
 
 fn parse_hex<const N: usize>(text: &str) -> Result<[u8; N], NotAnId> {
     let refused = || NotAnId { expected: N * 2, got: text.chars().take(N * 2 + 8).collect() };
-    if text.len() != N * 2 || !text.is_ascii() {
-        return Err(refused());
-    }
     let mut bytes = [0; N];
-    for (byte, pair) in bytes.iter_mut().zip(text.as_bytes().chunks_exact(2)) {
-        let pair = core::str::from_utf8(pair).map_err(|_| refused())?;
-        if pair.bytes().any(|digit| !digit.is_ascii_hexdigit() || digit.is_ascii_uppercase()) {
-            return Err(refused());
-        }
-        *byte = u8::from_str_radix(pair, 16).map_err(|_| refused())?;
-    }
-    Ok(bytes)
+    let is_id = text.len() == N * 2 && data_encoding::HEXLOWER.decode_mut(text.as_bytes(), &mut bytes).is_ok();
+    is_id.then_some(bytes).ok_or_else(refused)
 }
 
 macro_rules! identity {

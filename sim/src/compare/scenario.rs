@@ -125,7 +125,7 @@ impl Scenario {
     /// # Errors
     /// Names the key.
     pub fn parse(text: &str) -> anyhow::Result<Self> {
-        let scenario: Self = toml::from_str(text.trim_start_matches('\u{feff}'))?;
+        let scenario: Self = toml::from_str(text)?;
         let Self { sites, users, .. } = &scenario;
         let failures = scenario.failures.clone().unwrap_or_default();
         let ranges = [

@@ -106,7 +106,7 @@ impl PassphraseArgs {
             Term::stderr().read_secure_line().map_err(|_| missing("cannot read the terminal"))
         };
         let passphrase = match (&self.passphrase_file, std::env::var(VARIABLE)) {
-            (Some(file), _) => input::read_text(file)?.lines().next().unwrap_or_default().to_owned(),
+            (Some(file), _) => input::read_secret_line(file)?,
             (None, Ok(passphrase)) => passphrase,
             (None, Err(_)) if !io::stdin().is_terminal() => return Err(missing("none is given")),
             (None, Err(_)) => match ask("Passphrase")? {

@@ -4,3 +4,4 @@
 pub mod deadline;
 pub mod disk;
 pub mod file;
+pub mod text;

@@ -32,11 +32,12 @@ fn every_spelling_of_a_drive_gives_the_same_entries() {
         "time,porto,faro\n31/12/2024 11:59:59 PM,-60,-110\n01/01/2025 12:00:00.5 AM,-71,-95",
     ] {
         assert_eq!(read(text, None), DRIVE, "{text}");
-        let units = || text.encode_utf16();
-        let little: Vec<u8> = [0xfeff].into_iter().chain(units()).flat_map(u16::to_le_bytes).collect();
+        let units = || [0xfeff].into_iter().chain(text.encode_utf16());
+        let little: Vec<u8> = units().flat_map(u16::to_le_bytes).collect();
         let big: Vec<u8> = units().flat_map(u16::to_be_bytes).collect();
         assert_eq!([read(little, None), read(big, None), read(gzip(text), None)], [DRIVE; 3], "{text}");
     }
+    assert!(read(b"0\0 \0a\0", None).contains("byte order mark"));
     assert_eq!(read(b"0 \xe9vora=-60", None), "0 évora=-60");
 }
 

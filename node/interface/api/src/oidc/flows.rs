@@ -97,12 +97,12 @@ impl Provider {
 
     pub(super) fn client(&self, known: &Discovered, flow: Flow) -> Result<Client, ApiProblem> {
         let (id, secret_file) = self.registration(flow);
-        let secret = secret_file.map(std::fs::read_to_string).transpose().map_err(|error| {
+        let secret = secret_file.map(godwit_os::text::read).transpose().map_err(|error| {
             let is_devices = secret_file != self.secret_file.as_deref();
             let setting = if is_devices { "oidc_device_secret_file" } else { "oidc_client_secret_file" };
             ApiProblem::new(Kind::Failed, format!("cannot read the site's `{setting}`: {error}"))
         })?;
-        let secret = secret.map(|text| ClientSecret::new(text.trim_start_matches('\u{feff}').trim().to_owned()));
+        let secret = secret.map(|text| ClientSecret::new(text.trim().to_owned()));
         let client = CoreClient::from_provider_metadata(known.metadata.clone(), ClientId::new(id.to_owned()), secret);
         Ok(client.set_auth_type(known.auth_type()))
     }

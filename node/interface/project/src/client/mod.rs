@@ -72,8 +72,8 @@ impl ApiClient {
         };
         let token = match token {
             Some(path) => {
-                let text = std::fs::read_to_string(path).map_err(CliError::file("read the token file", path))?;
-                Some(text.trim_start_matches('\u{feff}').trim().to_owned())
+                let text = godwit_os::text::read(path).map_err(CliError::file("read the token file", path))?;
+                Some(text.trim().to_owned())
             }
             None => std::env::var("GODWIT_API_TOKEN").ok(),
         };

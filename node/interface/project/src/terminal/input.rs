@@ -161,8 +161,9 @@ fn refused(source: &std::path::Path, reason: &str, remedy: &str) -> CliError {
     CliError::Input { what: source.display().to_string(), reason: reason.into(), remedy: remedy.into() }
 }
 
-/// A bounded text file as editors save it: in UTF-8 or UTF-16, with or without a byte order mark, and with any line ends.
-pub fn read_edited(source: &std::path::Path) -> Result<String, CliError> {
+/// A bounded text file, or standard input for `-`, in UTF-8 or in the encoding that its byte order mark names.
+pub fn read_text(source: impl AsRef<std::path::Path>) -> Result<String, CliError> {
+    let source = source.as_ref();
     let bytes = read_bounded(source)?;
     if bytes.starts_with(b"PK\x03\x04") || bytes.starts_with(b"\xd0\xcf\x11\xe0") {
         return Err(refused(
@@ -171,16 +172,13 @@ pub fn read_edited(source: &std::path::Path) -> Result<String, CliError> {
             "save it as text, a table as CSV in UTF-8",
         ));
     }
-    let wide = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
-        String::from_utf16(&rest.as_chunks().0.iter().map(|pair| unit(*pair)).collect::<Vec<_>>()).ok()
-    };
-    let text = match &bytes[..] {
-        [0xff, 0xfe, rest @ ..] => wide(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => wide(rest, u16::from_be_bytes),
-        _ => String::from_utf8(bytes).ok().filter(|text| !text.contains('\0')),
-    };
-    let text = text.ok_or_else(|| refused(source, "it is not text in UTF-8 or UTF-16", "save it as UTF-8"))?;
-    Ok(unix_text(&text))
+    let text = godwit_os::text::decode(&bytes).filter(|text| !text.contains('\0'));
+    text.ok_or_else(|| refused(source, "it is not text in UTF-8 or UTF-16", "save it as UTF-8"))
+}
+
+/// As [`read_text`], with a line feed at the end of each line.
+pub fn read_edited(source: &std::path::Path) -> Result<String, CliError> {
+    Ok(unix_text(&read_text(source)?))
 }
 
 /// A text without a byte order mark, whose lines end with a line feed.
@@ -188,10 +186,11 @@ pub fn unix_text(text: &str) -> String {
     text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n")
 }
 
-/// A bounded file, or standard input for `-`.
-pub fn read_text(source: &str) -> Result<String, CliError> {
-    String::from_utf8(read_bounded(source.as_ref())?)
-        .map_err(|_| refused(source.as_ref(), "it is not text in UTF-8", "save it as UTF-8"))
+/// The first line of a file, or of standard input for `-`. A byte order mark stays, because stored hashes and keys cover it.
+pub fn read_secret_line(source: &str) -> Result<String, CliError> {
+    let text = String::from_utf8(read_bounded(source.as_ref())?)
+        .map_err(|_| refused(source.as_ref(), "it is not text in UTF-8", "save it as UTF-8"))?;
+    Ok(text.lines().next().unwrap_or_default().to_owned())
 }
 
 /// Asks for a typed "yes". Returns none without asking if standard input is not a terminal.
@@ -226,7 +225,7 @@ pub fn read_password() -> Result<String, CliError> {
         eprint!("Password: ");
         return Term::stderr().read_secure_line().map_err(terminal_failed);
     }
-    Ok(read_text("-")?.lines().next().unwrap_or_default().to_owned())
+    read_secret_line("-")
 }
 
 #[cfg(test)]
@@ -250,9 +249,24 @@ mod tests {
     fn a_file_above_the_limit_is_refused_and_not_cut() {
         let file = tempfile::NamedTempFile::new().unwrap();
         file.as_file().set_len(TEXT_MAX).unwrap();
-        assert!(read_text(file.path().to_str().unwrap()).is_ok());
+        assert!(read_bounded(file.path()).is_ok());
         file.as_file().set_len(TEXT_MAX + 1).unwrap();
-        assert!(read_text(file.path().to_str().unwrap()).unwrap_err().text(false).contains("larger than 2 MiB"));
+        assert!(read_text(file.path()).unwrap_err().text(false).contains("larger than 2 MiB"));
+    }
+
+    #[test]
+    fn text_loses_its_byte_order_mark_and_a_secret_keeps_it() {
+        let (file, marked) = (tempfile::NamedTempFile::new().unwrap(), "\u{feff}\u{e9}\r\nb");
+        let wide = |unit: fn(u16) -> [u8; 2]| marked.encode_utf16().flat_map(unit).collect::<Vec<_>>();
+        for bytes in [wide(u16::to_le_bytes), wide(u16::to_be_bytes), marked.into()] {
+            std::fs::write(&file, bytes).unwrap();
+            assert_eq!(read_text(&file).unwrap(), "\u{e9}\r\nb");
+        }
+        assert_eq!(read_secret_line(file.path().to_str().unwrap()).unwrap(), "\u{feff}\u{e9}");
+        for bytes in [&b"\xe9"[..], b"a\0b\0", b"\xff\xfea"] {
+            std::fs::write(&file, bytes).unwrap();
+            assert!(read_text(&file).unwrap_err().text(false).contains("save it as UTF-8"));
+        }
     }
 
     #[test]

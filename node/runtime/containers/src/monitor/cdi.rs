@@ -90,12 +90,12 @@ fn files_in(directory: &Path) -> Vec<PathBuf> {
 }
 
 fn read(file: &Path) -> Result<Vec<Result<CdiDevice, String>>, String> {
-    let text = fs::read_to_string(file).map_err(|error| error.to_string())?;
-    let text = text.trim_start_matches('\u{feff}');
+    let text = godwit_os::text::read(file).map_err(|error| error.to_string())?;
     let Specification { kind, devices, container_edits } = if file.extension().is_some_and(|it| it == "json") {
-        serde_json::from_str(text).map_err(|error| error.to_string())?
+        serde_json::from_str(&text).map_err(|error| error.to_string())?
     } else {
-        serde_saphyr::from_str(text).map_err(|error| error.to_string().lines().next().unwrap_or_default().to_owned())?
+        serde_saphyr::from_str(&text)
+            .map_err(|error| error.to_string().lines().next().unwrap_or_default().to_owned())?
     };
     let kind = if kind == PLUGINS_GPU { GPU.to_owned() } else { kind };
     let (shared, common) = (digest(kind.as_bytes(), &container_edits)?, Arc::new(container_edits));

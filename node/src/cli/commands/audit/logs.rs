@@ -7,6 +7,7 @@ use std::fs::File;
 use std::io::{BufRead, BufReader, Read};
 use std::path::Path;
 
+use encoding_rs_io::DecodeReaderBytesBuilder;
 use godwit_api::evidence::{FORMAT, FileHash, Header, KEPT_MIN, Line, Link, confirms, first_head};
 use godwit_api::view::ActionView;
 use godwit_ledger::audit::Report;
@@ -68,13 +69,9 @@ impl ExportedLog {
             reason: reason.into(),
             remedy: remedy.into(),
         };
-        let mut reader = BufReader::new(File::open(path).map_err(CliError::file("read", path))?.take(FILE_MAX));
-        if let [0xff, 0xfe, ..] | [0xfe, 0xff, ..] = reader.fill_buf().map_err(CliError::file("read", path))? {
-            return Err(refused(
-                "it is in UTF-16, as PowerShell's `>` writes",
-                "export it with `godwit user log --export FILE`",
-            ));
-        }
+        let bytes = File::open(path).map_err(CliError::file("read", path))?.take(FILE_MAX);
+        let mut reader =
+            BufReader::new(DecodeReaderBytesBuilder::new().utf8_passthru(true).strip_bom(true).build(bytes));
         let lines = std::iter::from_fn(|| {
             let mut line = String::new();
             reader.by_ref().take(LINE_MAX).read_line(&mut line).map(|read| (read > 0).then_some(line)).transpose()
@@ -83,7 +80,7 @@ impl ExportedLog {
         let mut hash = FileHash::default();
         let mut lines = lines.map(|(text, number)| {
             let text = text.map_err(|_| format!("line {number} cannot be read as UTF-8"))?;
-            let (text, before) = (text.trim_start_matches('\u{feff}').trim(), hash);
+            let (text, before) = (text.trim(), hash);
             hash = before.after(text);
             serde_json::from_str(text)
                 .map(|line| (line, number, before))

@@ -167,7 +167,7 @@ async fn add_store(api: &ApiClient, args: AddArgs, out: Out) -> Result<(), CliEr
     let read = |file: &Option<String>| file.as_deref().map(input::read_text).transpose();
     let store = build!(BackupStore {
         // As restic reads the same file.
-        password: input::read_text(&args.password_file)?.trim_start_matches('\u{feff}').trim().to_owned(),
+        password: input::read_text(&args.password_file)?.trim().to_owned(),
         credentials: credentials(&args)?,
         certificate: read(&args.ca_file)?,
         ssh_key: read(&args.ssh_key_file)?,

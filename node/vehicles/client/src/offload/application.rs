@@ -100,8 +100,7 @@ impl Application {
         let read = || {
             ensure!(std::fs::metadata(path)?.len() <= FILE_MAX, "it is larger than 1 MiB");
             let text = String::from_utf8(std::fs::read(path)?).ok().filter(|text| !text.contains('\0'));
-            let mut application: Self =
-                toml::from_str(text.context("it is not UTF-8: save it as UTF-8")?.trim_start_matches('\u{feff}'))?;
+            let mut application: Self = toml::from_str(&text.context("it is not UTF-8: save it as UTF-8")?)?;
             application.directory = std::path::absolute(path)?.parent().map(Path::to_owned).unwrap_or_default();
             application.check()?;
             application.work = super::work::LearntWork::of(path, &application.tasks);

@@ -3,6 +3,9 @@
 use std::collections::VecDeque;
 use std::io::{self, BufRead, BufReader, Read};
 
+use encoding_rs::mem::decode_latin1;
+use encoding_rs_io::{DecodeReaderBytes, DecodeReaderBytesBuilder};
+
 use crate::{Error, value};
 
 /// The most characters of a line.
@@ -14,26 +17,17 @@ const MARKUP_PIECE: usize = 1 << 10;
 /// The most lines of one quoted CSV field, which bounds the memory that a stray quote takes.
 const QUOTED_LINES_MAX: u64 = 64;
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Encoding {
-    /// UTF-8, or Latin-1 in a line that is not valid UTF-8.
-    Bytes,
-    Utf16Le,
-    Utf16Be,
-}
-
 /// The lines of an input. It never reads beyond the end of the line that it returns, so it suits pipes.
 pub struct Lines<R> {
-    input: BufReader<R>,
-    encoding: Encoding,
+    input: BufReader<DecodeReaderBytes<R, Vec<u8>>>,
     bytes_read: u64,
     bytes_max: u64,
     /// The last line ended with a carriage return, so a line feed may follow.
     after_return: bool,
     /// The rest of a line that is too long is still to be skipped.
     is_skipping: bool,
-    /// The input begins with `<`.
-    is_markup: bool,
+    /// Whether the input begins with `<`; none before its first visible character.
+    is_markup: Option<bool>,
     /// The last piece was cut from its line, so the next has the same number.
     is_cut: bool,
     returned: VecDeque<(u64, String)>,
@@ -65,26 +59,21 @@ pub fn too_large(bytes_max: u64) -> Error {
 
 impl<R: Read> Lines<R> {
     pub fn new(input: R, bytes_max: u64) -> Result<Self, Error> {
-        let mut input = BufReader::new(input);
-        let start = input.fill_buf().map_err(Error::io("read the trace"))?;
-        let is_markup = start.iter().find(|byte| byte.is_ascii_graphic()) == Some(&b'<');
-        let encoding = match start {
-            [0xff, 0xfe, 0, 0, ..] | [0, 0, ..] => {
-                return Err(Error::Trace("it is not text in UTF-8 or UTF-16".to_owned()));
-            }
-            [0xff, 0xfe, ..] | [_, 0, ..] => Encoding::Utf16Le,
-            [0xfe, 0xff, ..] | [0, _, ..] => Encoding::Utf16Be,
-            _ => Encoding::Bytes,
-        };
+        // The decoder passes UTF-8 on unchecked, so that a line that is not UTF-8 can be read as Latin-1.
+        let mut input = BufReader::new(DecodeReaderBytesBuilder::new().utf8_passthru(true).build(input));
+        if input.fill_buf().map_err(Error::io("read the trace"))?.iter().take(2).any(|byte| *byte == 0) {
+            return Err(Error::Trace(
+                "it is not text, or lacks the byte order mark of UTF-16: save it as UTF-8".to_owned(),
+            ));
+        }
         let returned = VecDeque::new();
         Ok(Self {
             input,
-            encoding,
             bytes_read: 0,
             bytes_max,
             after_return: false,
             is_skipping: false,
-            is_markup,
+            is_markup: None,
             is_cut: false,
             returned,
             number: 0,
@@ -102,60 +91,57 @@ impl<R: Read> Lines<R> {
             self.number = number;
             return Ok(Some(line));
         }
-        let mut units = Vec::new();
+        let mut bytes = Vec::new();
         let number = self.number + u64::from(!std::mem::take(&mut self.is_cut));
         loop {
-            let Some(unit) = self.unit()? else {
-                if units.is_empty() {
+            let Some(byte) = self.byte()? else {
+                if bytes.is_empty() {
                     return Ok(None);
                 }
                 break;
             };
-            let after_return = std::mem::replace(&mut self.after_return, unit == 0x0d);
-            match unit {
-                0x0a if after_return => {}
-                0x0a | 0x0d if self.is_skipping => self.is_skipping = false,
-                0x0a | 0x0d => break,
+            let after_return = std::mem::replace(&mut self.after_return, byte == b'\r');
+            match byte {
+                b'\n' if after_return => {}
+                b'\n' | b'\r' if self.is_skipping => self.is_skipping = false,
+                b'\n' | b'\r' => break,
                 _ if self.is_skipping => {}
-                _ if units.len() == LINE_MAX => {
+                _ if bytes.len() == LINE_MAX => {
                     (self.is_skipping, self.number) = (true, number);
                     return Err(Error::at(self.number)(format!("it is longer than {LINE_MAX} characters")));
                 }
-                0x3e if self.is_markup && units.len() >= MARKUP_PIECE => {
-                    units.push(unit);
+                b'>' if self.is_markup == Some(true) && bytes.len() >= MARKUP_PIECE => {
+                    bytes.push(byte);
                     self.is_cut = true;
                     break;
                 }
-                _ => units.push(unit),
+                _ => bytes.push(byte),
             }
         }
         self.number = number;
-        Ok(Some(self.decode(&units)))
+        Ok(Some(decode(bytes)))
     }
 
-    fn unit(&mut self) -> Result<Option<u16>, Error> {
-        let mut bytes = [0; 2];
-        let width = if self.encoding == Encoding::Bytes { 1 } else { 2 };
-        for byte in &mut bytes[..width] {
-            let Some(read) = self.input.by_ref().bytes().next() else { return Ok(None) };
-            *byte = read.map_err(Error::io("read the trace"))?;
-            self.bytes_read += 1;
-        }
+    fn byte(&mut self) -> Result<Option<u8>, Error> {
+        let Some(read) = self.input.by_ref().bytes().next() else { return Ok(None) };
+        let byte = read.map_err(Error::io("read the trace"))?;
+        self.bytes_read += 1;
         if self.bytes_read > self.bytes_max {
             return Err(too_large(self.bytes_max));
         }
-        Ok(Some(if self.encoding == Encoding::Utf16Be { u16::from_be_bytes(bytes) } else { u16::from_le_bytes(bytes) }))
+        if byte.is_ascii_graphic() {
+            self.is_markup.get_or_insert(byte == b'<');
+        }
+        Ok(Some(byte))
     }
+}
 
-    fn decode(&self, units: &[u16]) -> String {
-        let utf8 = || String::from_utf8(units.iter().map(|unit| unit.to_le_bytes()[0]).collect()).ok();
-        // Latin-1 has the first 256 code points of UTF-16.
-        let line = (self.encoding == Encoding::Bytes).then(utf8).flatten();
-        let line = line.unwrap_or_else(|| String::from_utf16_lossy(units));
-        // Byte order marks, also those of concatenated files; zero-width spaces; and the end-of-file mark of DOS.
-        let invisible = ['\u{feff}', '\u{200b}', '\u{1a}'];
-        if line.contains(invisible) { line.replace(invisible, "") } else { line }
-    }
+/// A line in UTF-8, or else in Latin-1, without invisible characters.
+fn decode(bytes: Vec<u8>) -> String {
+    let line = String::from_utf8(bytes).unwrap_or_else(|error| decode_latin1(error.as_bytes()).into_owned());
+    // Byte order marks, also those of concatenated files; zero-width spaces; and the end-of-file mark of DOS.
+    let invisible = ['\u{feff}', '\u{200b}', '\u{1a}'];
+    if line.contains(invisible) { line.replace(invisible, "") } else { line }
 }
 
 /// [`Lines`] as UTF-8 for the CSV and XML parsers. It hands over one line at a time, so its line number is the parser's.
