@@ -3,10 +3,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use godwit_api::error::{Kind, UNKNOWN_COMMAND};
 use godwit_api::view::RemainingVolume;
 use godwit_project::client::ApiClient;
-use godwit_project::terminal::error::{ApiError, CliError};
+use godwit_project::terminal::error::CliError;
 use godwit_project::terminal::output::Out;
 use tokio::time::{Instant, sleep};
 
@@ -25,17 +24,7 @@ pub async fn remaining(
     let site = super::drain_report::site_name(api, site).await?;
     let (begun, mut printed) = (Instant::now(), BTreeSet::new());
     loop {
-        let left: Vec<RemainingVolume> = match api.get(&["v1", "sites", &site, "volumes"], &[]).await {
-            Err(ApiError::Refused(problem))
-                if problem.kind == Kind::NotFound || problem.error.contains(UNKNOWN_COMMAND) =>
-            {
-                out.remark(
-                    "warning: the site runs an earlier release, and keeps its volumes: see `godwit volume list`",
-                );
-                return Ok(None);
-            }
-            answer => answer?,
-        };
+        let left: Vec<RemainingVolume> = api.get(&["v1", "sites", &site, "volumes"], &[]).await?;
         let texts: Vec<String> = left.iter().map(text).collect();
         if left.iter().all(|one| one.must_stay) || begun.elapsed() >= wait {
             return Ok((!left.is_empty()).then(|| texts.join(", ")));

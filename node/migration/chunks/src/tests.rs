@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures::{SinkExt, StreamExt};
 use godwit_net::testing::{QUIC, Site, TCP, pair, site, soon};
-use godwit_net::{Protocol, Refusal, framing, greet};
+use godwit_net::{Protocol, Refusal, framing};
 use godwit_protocol::handoff::manifest::{CHUNK, Manifest};
 use godwit_protocol::{Hash, OfferId, SiteId, decode, encode};
 use parking_lot::Mutex;
@@ -173,10 +173,9 @@ async fn another_manifest_than_agreed_on_is_refused() {
 
 /// Runs a fake source: `answer` maps each request to its answer, or to `None` to disconnect.
 async fn forged(source: &Site, answer: impl Fn(Request) -> Option<Answer> + Clone + Send + Sync + 'static) {
-    source.net.serve(Protocol::Pull, move |_, mut stream| {
+    source.net.serve_transfers(Protocol::Pull, move |_, stream| {
         let answer = answer.clone();
         async move {
-            greet(&mut stream).await.unwrap();
             let mut frames = Framed::new(stream, framing(ANSWER_MAX));
             while let Some(Ok(frame)) = frames.next().await {
                 let Some(answer) = answer(decode(&frame).unwrap()) else { return };
@@ -312,10 +311,9 @@ async fn a_corrupt_chunk_that_came_by_itself_is_asked_for() {
     std::fs::create_dir(&from).unwrap();
     std::fs::write(from.join("a"), b"right").unwrap();
     let manifest = encode(&manifest_of(&from).await.unwrap()).unwrap();
-    source.net.serve(Protocol::Pull, move |_, mut stream| {
+    source.net.serve_transfers(Protocol::Pull, move |_, stream| {
         let manifest = manifest.clone();
         async move {
-            greet(&mut stream).await.unwrap();
             let mut frames = Framed::new(stream, framing(ANSWER_MAX));
             let place = ChunkIndex { file: 0, chunk: 0 };
             assert_eq!(decode(&frames.next().await.unwrap().unwrap()), Ok(Request::Coming(KEY)));

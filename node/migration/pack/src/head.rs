@@ -3,13 +3,11 @@
 //! | file | content |
 //! | --- | --- |
 //! | `pack-v2` | a header of one sector; then for each blob its id and its record, and for each checkpoint a commit record |
-//! | `head`, `pack-N` | the format up to Godwit 0.3.0, which a store keeps until its next compaction. `head` has the greeting, N (u64), the committed length of the pack (u64), the root's id and the statement |
+//! | `head`, `pack-N` | the format up to Godwit 0.3.0, which a store converts before it receives anything. `head` has the greeting, N (u64), the committed length of the pack (u64), the root's id and the statement |
 //!
 //! The header has the places of two commit records, the *synced* one and the *newest* one, and a hash of the bytes between their
 //! ends. A commit writes the header, syncs the file once, and then declares the newest record synced. After a loss of power the
 //! hash shows whether all of the newest checkpoint has reached the disk.
-//!
-//! Godwit 0.3.0 takes a directory without `head` for an empty store, and removes `pack-v2` as an obsolete pack.
 //!
 //! Invariant: a loss of power leaves the last complete checkpoint, if the disk writes a sector as a whole or not at all.
 
@@ -18,8 +16,6 @@ use std::io::{self, Read, Seek, SeekFrom};
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
-
-use godwit_os::file::WriteOptions;
 
 use crate::format::{self, BODY_MAX, COMMIT, GREETING, Id, array, corrupt};
 
@@ -89,13 +85,6 @@ impl Head {
         let body = [&self.root[..], &self.statement].concat();
         let mut record = format::id_of(COMMIT, &body).to_vec();
         format::push_record(&mut record, COMMIT, &body).map(|()| record)
-    }
-
-    /// Commits in the format of Godwit 0.3.0. The pack must be synced.
-    pub(crate) fn write_released(&self, directory: &Path, generation: u64) -> io::Result<()> {
-        let numbers = [generation, self.place.end].map(u64::to_le_bytes);
-        let bytes = [&GREETING, numbers.as_flattened(), &self.root, &self.statement].concat();
-        godwit_os::file::write(&directory.join(RELEASED_HEAD), bytes, WriteOptions::DURABLE)
     }
 }
 

@@ -70,12 +70,12 @@ struct Place {
 /// Appends a blob's record to `out`, which the pack will have at `start`.
 fn push_blob(
     (out, start): (&mut Vec<u8>, u64),
-    compressor: Option<&mut Compressor<'_>>,
+    compressor: &mut Compressor<'_>,
     (id, kind, body): (&Id, u8, &[u8]),
 ) -> io::Result<Place> {
     let (offset, size) = (start + out.len() as u64 + PREFIX, format::length(body.len())?);
     // A node is mostly ids, which do not shrink.
-    let frame = compressor.filter(|_| kind == DATA).map(|compressor| compressor.compress(body)).transpose()?;
+    let frame = (kind == DATA).then(|| compressor.compress(body)).transpose()?;
     let compressed = frame.map(|frame| [&size[..], &frame].concat()).filter(|its| its.len() < body.len());
     let (stored_kind, stored) = compressed.as_deref().map_or((kind, body), |its| (COMPRESSED, its));
     out.extend(id);
@@ -185,6 +185,7 @@ impl Store {
         if array(&mut read)? != GREETING {
             return Err(corrupt("it is none of godwit's, or of a later version"));
         }
+        self.convert()?;
         self.list(&mut write)?;
         while let Some(kind) = format::read_record(&mut read, &mut body)? {
             if kind == BATCH {
@@ -204,6 +205,19 @@ impl Store {
         Ok(())
     }
 
+    /// Rewrites a store of the former format, which can only be read.
+    fn convert(&mut self) -> io::Result<()> {
+        if self.head.generation.is_none() {
+            return Ok(());
+        }
+        let mut places: Vec<_> = self.index.iter().map(|(id, place)| (*place, *id)).collect();
+        places.sort_unstable_by_key(|(place, _)| place.offset);
+        self.rewrite(&places)?;
+        // Obsolete blobs were copied too, so the next compaction counts anew.
+        self.live = 0;
+        Ok(())
+    }
+
     fn list(&self, write: &mut impl Write) -> io::Result<()> {
         let mut list = [&[HAVE][..], &format::length(self.index.len())?].concat();
         list.extend(self.index.keys().flatten());
@@ -217,7 +231,7 @@ impl Store {
         }
         let mut records = BufReader::new(zstd::Decoder::with_buffer(batch)?.take(BODY_MAX as u64));
         let (mut body, mut added, mut places) = (Vec::new(), Vec::new(), HashMap::new());
-        let mut compressor = self.head.generation.is_none().then(|| Compressor::new(LEVEL)).transpose()?;
+        let mut compressor = Compressor::new(LEVEL)?;
         while let Some(kind) = format::read_record(&mut records, &mut body)? {
             let has = |id: &Id| self.index.contains_key(id) || places.contains_key(id);
             if kind != DATA && (kind != NODE || !format::decode_node(&body)?.1.iter().all(has)) {
@@ -225,7 +239,7 @@ impl Store {
             }
             let id = format::id_of(kind, &body);
             if !has(&id) {
-                places.insert(id, push_blob((&mut added, self.end), compressor.as_mut(), (&id, kind, &body))?);
+                places.insert(id, push_blob((&mut added, self.end), &mut compressor, (&id, kind, &body))?);
             }
         }
         self.write(&added)?;
@@ -251,23 +265,18 @@ impl Store {
             self.head.statement = statement.to_vec();
             return Ok(());
         }
-        let (generation, start) = (self.head.generation, self.end);
-        let mut head = Head { generation, place: start..start, root, statement: statement.to_vec() };
-        if let Some(generation) = generation {
-            self.pack.sync_data()?;
-            head.write_released(&self.directory, generation)?;
-        } else {
-            self.write(&head.record()?)?;
-            head.place.end = self.end;
-            let is_first = self.head.place.is_empty();
-            let synced = if is_first { HEADER..HEADER } else { self.head.place.clone() };
-            Header { synced, newest: head.place.clone(), added: self.added.finalize().into() }.write(&self.pack)?;
-            self.pack.sync_data()?;
-            if is_first {
-                File::open(&self.directory)?.sync_all()?;
-            }
-            Header::synced(&head.place).write(&self.pack)?;
+        let start = self.end;
+        let mut head = Head { generation: None, place: start..start, root, statement: statement.to_vec() };
+        self.write(&head.record()?)?;
+        head.place.end = self.end;
+        let is_first = self.head.place.is_empty();
+        let synced = if is_first { HEADER..HEADER } else { self.head.place.clone() };
+        Header { synced, newest: head.place.clone(), added: self.added.finalize().into() }.write(&self.pack)?;
+        self.pack.sync_data()?;
+        if is_first {
+            File::open(&self.directory)?.sync_all()?;
         }
+        Header::synced(&head.place).write(&self.pack)?;
         (self.head, self.added) = (head, blake3::Hasher::new());
         Ok(())
     }
@@ -301,7 +310,7 @@ impl Store {
         for (place, id) in places {
             let moved = if self.head.generation.is_some() {
                 record.clear();
-                push_blob((&mut record, end), Some(&mut compressor), (id, place.kind, &self.stored(place)?))?
+                push_blob((&mut record, end), &mut compressor, (id, place.kind, &self.stored(place)?))?
             } else {
                 record.resize(place.length as usize + size_of::<Id>() + 5, 0);
                 self.pack.read_exact_at(&mut record, place.offset - PREFIX)?;

@@ -172,7 +172,7 @@ fn a_loss_of_power_before_the_sync_leaves_one_of_the_two_checkpoints_whichever_s
 }
 
 #[test]
-fn a_store_of_an_earlier_release_keeps_its_format_until_its_compaction() {
+fn a_store_of_an_earlier_release_is_read_as_it_is_and_converted_before_it_receives() {
     let directory = tempfile::tempdir().unwrap();
     let (path, zeros) = (directory.path(), [0; 4096]);
     let id = *blake3::hash(&zeros).as_bytes();
@@ -185,9 +185,17 @@ fn a_store_of_an_earlier_release_keeps_its_format_until_its_compaction() {
         names.sort();
         names
     };
+    assert_eq!(files(), ["head", "pack-3"]);
+
+    let mut store = Store::open(path).unwrap();
+    store.receive(&crate::format::GREETING[..], io::sink(), |_, _| Ok(()), |_| ()).unwrap();
+    drop(store);
+    assert_eq!(files(), ["pack-v2"]);
+    let store = Store::open(path).unwrap();
+    assert_eq!((store.data(&id).unwrap(), &store.head().statement[..]), (zeros.to_vec(), &b"old"[..]));
+    drop(store);
     session(path, |sender| checkpoint(sender, 0..17_000, b"large")).0.unwrap();
     assert_holds(path, 0..17_000, b"large");
-    assert_eq!(files(), ["head", "pack-3"]);
 
     // A new session counts the blobs in use anew.
     let shrink = |sender: &mut Sender| {

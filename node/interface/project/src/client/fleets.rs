@@ -37,7 +37,7 @@ pub struct Followed {
 
 /// The fleets that the user may see.
 pub async fn list(api: &ApiClient) -> Result<Vec<FleetView>, ApiError> {
-    api.get(&["v1", "fleets"], &[]).await.or_else(|error| if error.is_absent() { Ok(Vec::new()) } else { Err(error) })
+    api.get(&["v1", "fleets"], &[]).await
 }
 
 /// The fleet that a name means in a command that also takes containers. A container that the name means, and that is not that

@@ -22,9 +22,9 @@ pub async fn load(api: &ApiClient, archive: PathBuf, name: Option<Text<255>>, ou
     let by_path = || api.post::<_, ImageView>(&["v1", "images"], &request);
     let image = if api.is_url() {
         match upload(api, &request.archive, request.name.as_ref(), out).await {
-            // A site on this machine takes more by path: any size, several images, and it may be of the first release.
+            // A site on this machine takes more by path: any size, and several images.
             Err(CliError::Api(ApiError::Refused(problem)))
-                if api.is_loopback() && matches!(problem.kind, Kind::TooLarge | Kind::Invalid | Kind::Method) =>
+                if api.is_loopback() && matches!(problem.kind, Kind::TooLarge | Kind::Invalid) =>
             {
                 by_path().await.map_err(|_| ApiError::Refused(problem))?
             }

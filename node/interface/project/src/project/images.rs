@@ -107,7 +107,7 @@ pub(super) async fn refresh_all(api: &ApiClient, steps: &mut [Step<'_>], out: Ou
                 }
                 asked.insert((name.to_string(), max_age_ms));
             }
-            // The user is a tenant's, or the site is of a release without the route.
+            // The user is a tenant's.
             Err(error) if error.is_absent() => losses.push(loss(&error.to_string())),
             Err(error) if can_build => eprintln!("note: {error}"),
             // The service's site may have the login or the engine that this one lacks.

@@ -114,12 +114,8 @@ impl Sites {
     }
 }
 
-/// A site of an earlier release lacks the route.
 pub(super) async fn support(api: &ApiClient) -> Result<ComposeSupport, ApiError> {
-    match api.get(&["v1", "compose"], &[]).await {
-        Err(error) if error.is_absent() => Ok(ComposeSupport::default()),
-        answer => answer,
-    }
+    api.get(&["v1", "compose"], &[]).await
 }
 
 /// Whether `OS/ARCHITECTURE/VARIANT`, or a part of that, fits an architecture as `uname -m` spells it.

@@ -118,10 +118,9 @@ async fn a_helper_that_falls_silent_holds_nothing_up() {
     let three = Three::set().await;
     let (manifest, asked) = (encode(&three.manifest).unwrap(), Arc::new(AtomicBool::new(false)));
     let silent = Arc::clone(&asked);
-    three.helper.net.serve(Protocol::Pull, move |_, mut stream| {
+    three.helper.net.serve_transfers(Protocol::Pull, move |_, stream| {
         let (manifest, silent) = (manifest.clone(), Arc::clone(&silent));
         async move {
-            greet(&mut stream).await.unwrap();
             let mut frames = Framed::new(stream, framing(ANSWER_MAX));
             frames.next().await.unwrap().unwrap();
             frames.send(Answer::Manifest(manifest.into()).encode()).await.unwrap();

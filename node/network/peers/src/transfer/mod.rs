@@ -5,8 +5,7 @@
 //! user ◄─► pipe ◄─► Session ◄══ frames, acknowledgements ══► Session ◄─► pipe ◄─► user
 //! ```
 //!
-//! These are version 2 of their protocols; `wire.rs` has the format. With a release that lacks it, a transfer is a plain stream of
-//! version 1 under the rate limit.
+//! These are version 2 of their protocols; `wire.rs` has the format.
 
 mod meter;
 mod probe;
@@ -29,7 +28,7 @@ use std::time::Duration;
 use godwit_os::deadline::scaled;
 use godwit_protocol::SiteId;
 use parking_lot::Mutex;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::DropGuard;
@@ -63,15 +62,11 @@ pub enum OnCut {
     Resume,
 }
 
-trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
-
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
-
 /// One end of a transfer. One that fails reads as ended, so its protocol must notice a truncation.
 pub struct Transfer {
-    io: Box<dyn Io>,
+    io: DuplexStream,
     /// Tells the session that its user is gone.
-    _dropped: Option<DropGuard>,
+    _dropped: DropGuard,
 }
 
 /// The state that all transfers of a site share.
@@ -105,12 +100,7 @@ impl Endpoint {
     /// As for [`Endpoint::open`].
     pub async fn open_transfer(&self, site: SiteId, protocol: Protocol, on_cut: OnCut) -> Result<Transfer, OpenError> {
         let (links, transfers) = (Arc::clone(&self.0.links), Arc::clone(&self.0.transfers));
-        let stream = match open(&links, site, Versioned(protocol, VERSION)).await {
-            Err(OpenError::Unsupported { .. }) => {
-                return Ok(transfers.plain(open(&links, site, protocol.into()).await?));
-            }
-            opened => opened?,
-        };
+        let stream = open(&links, site, Versioned(protocol, VERSION)).await?;
         let failed = |source| OpenError::Io { site, protocol, source };
         let id = (on_cut == OnCut::Resume).then(rand::random);
         let mut wire = transfers.throttled(stream);
@@ -140,21 +130,11 @@ impl Endpoint {
         F: Future<Output = ()> + Send + 'static,
     {
         let shared = (Arc::clone(&self.0.transfers), Arc::new(serve));
-        let plain = shared.clone();
-        // An opener that finds only version 1 makes do with it, so that is served last.
         self.serve_version(Versioned(protocol, VERSION), move |site, stream| {
             let (transfers, serve) = shared.clone();
             async move {
                 if let Err(error) = transfers.accept(site, stream, |transfer| serve(site, transfer)).await {
                     debug!(net.peer = %site, %error, "cannot accept a transfer");
-                }
-            }
-        });
-        self.serve(protocol, move |site, mut stream| {
-            let (transfers, serve) = plain.clone();
-            async move {
-                if greet(&mut stream).await.is_ok() {
-                    serve(site, transfers.plain(stream)).await;
                 }
             }
         });
@@ -164,11 +144,6 @@ impl Endpoint {
 impl Transfers {
     fn throttled(&self, stream: PeerStream) -> Wire {
         Throttled::new(stream, Arc::clone(&self.limit))
-    }
-
-    /// A transfer with a release that has only version 1.
-    fn plain(&self, stream: PeerStream) -> Transfer {
-        Transfer { io: Box::new(self.throttled(stream)), _dropped: None }
     }
 
     /// Opens the next stream of a transfer, however long that takes.
@@ -230,7 +205,8 @@ async fn open(links: &Links, site: SiteId, protocol: Versioned) -> Result<PeerSt
     let mut pauses = PAUSES_MS.into_iter().map(Duration::from_millis);
     loop {
         match (links.open(site, protocol).await, pauses.next()) {
-            (Err(OpenError::Refused { .. }), Some(pause)) => sleep(pause).await,
+            // A connection that breaks during the negotiation looks like one without the protocol.
+            (Err(OpenError::Refused { .. } | OpenError::Unsupported { .. }), Some(pause)) => sleep(pause).await,
             (opened, _) => return opened,
         }
     }

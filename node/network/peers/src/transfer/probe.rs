@@ -55,7 +55,7 @@ impl Endpoint {
     /// Measures the rate from a member, for [`Endpoint::take_link_rates`]. Returns false if either site is busy.
     ///
     /// # Errors
-    /// [`OpenError::Unsupported`] from an older release; [`OpenError::Io`] also if the probe fails or takes too long.
+    /// As for [`Endpoint::open`]; [`OpenError::Io`] also if the probe fails or takes too long.
     pub async fn probe_link(&self, site: SiteId) -> Result<bool, OpenError> {
         let (transfers, protocol) = (&self.0.transfers, Protocol::Probe);
         let Some(_probing) = transfers.begin_probe() else { return Ok(false) };

@@ -96,7 +96,7 @@ impl Session {
         };
         let inbox = Inbox { user: write, waiting: VecDeque::new(), is_ending: false, received: 0, has_ended: false };
         let dropped = CancellationToken::new();
-        let transfer = Transfer { io: Box::new(theirs), _dropped: Some(dropped.clone().drop_guard()) };
+        let transfer = Transfer { io: theirs, _dropped: dropped.clone().drop_guard() };
         Ok((Self { site, shared, outbox, inbox, dropped, is_resumed: false }, transfer))
     }
 

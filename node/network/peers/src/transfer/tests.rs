@@ -53,20 +53,6 @@ async fn an_end_that_writes_before_it_reads_gets_its_acknowledgements() {
     assert!(exchange(transfer, &sent).await == expected);
 }
 
-#[tokio::test]
-async fn either_end_may_be_an_older_release() {
-    let ((a, b), data) = (pair(QUIC).await, data(1 << 20));
-    b.net.serve(Protocol::Pages, |_, mut stream| async move {
-        greet(&mut stream).await.unwrap();
-        echo(Transfers::default().plain(stream)).await;
-    });
-    let transfer = a.net.open_transfer(site(2), Protocol::Pages, OnCut::Resume).await.unwrap();
-    assert!(exchange(transfer, &data).await == data);
-    a.net.serve_transfers(Protocol::Pages, |_, transfer| echo(transfer));
-    let stream = b.net.open(site(1), Protocol::Pages).await.unwrap();
-    assert!(exchange(Transfers::default().plain(stream), &data).await == data);
-}
-
 /// Ends the connection between two sites, and has them connect again.
 async fn cut(a: &mut Site, b: &Site) {
     a.net.admit([a.as_member()].into());

@@ -34,7 +34,7 @@ use crate::lifecycle::admission::{admit_deploy, check_rules, check_site, check_s
 use crate::lifecycle::{Origin, group};
 use crate::loop_core::{Completion, LoopCore};
 use crate::problem::{engine, in_time, stopping, unknown};
-use crate::remote::wire::{Frame, UNKNOWN_COMMAND};
+use crate::remote::wire::Frame;
 
 impl Commands {
     /// Sends a deployment to its site, serves the image if that site lacks it, and returns the new container.
@@ -101,11 +101,7 @@ impl Commands {
             deploy.options.labels.remove(NEVER_PULL);
         }
         let admit = Operation::Admit(Box::new(deploy.clone()));
-        match self.remote.ask::<()>(Target::Site(site), &caller, admit).await {
-            Err(refusal) if !refusal.error.contains(UNKNOWN_COMMAND) => return Err(refusal),
-            // A site of an earlier release does not know the question.
-            _ => {}
-        }
+        self.remote.ask::<()>(Target::Site(site), &caller, admit).await?;
         if !needs_image {
             return Ok(());
         }

@@ -24,12 +24,10 @@ use godwit_layer::SessionError;
 use godwit_ledger::block::Height;
 use godwit_ledger::failover::{Copied, CopyOrder, Input};
 use godwit_net::{OnCut, Protocol, Transfer};
-use godwit_options::clock::now;
 use godwit_options::error::chain;
 use godwit_os::deadline::scaled;
 use godwit_protocol::protection::{Checkpoint, Content, Recovery};
 use godwit_protocol::site::{self, Observation};
-use godwit_protocol::version::Software;
 use godwit_protocol::{Bytes, ContainerId, Hash, Signed, SiteId, Time, encode};
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -53,9 +51,6 @@ const SILENCE: Duration = Duration::from_secs(120);
 
 /// Consecutive failed memory dumps after which the owner falls back to a checkpoint of the files alone.
 const FAILURES_MAX: u32 = 3;
-
-/// The newest rules of the first release that advances a checkpoint's clocks in a takeover.
-const ADVANCES_CLOCKS: u16 = 5;
 
 /// Size in bytes of each copy buffer between a peer stream and its blocking socket.
 const BUFFER: usize = 256 << 10;
@@ -224,7 +219,7 @@ impl Protector {
         session.is_last =
             self.is_stopping.load(Ordering::Relaxed) && lease_end.is_some_and(|end| end <= clocks().uptime);
         session.saver.set_stopped(members.iter().copied().filter(|id| self.context.stopped().has(id)).collect());
-        session.saver.set_skips_idle(self.advances_clocks(order.standby).await);
+        session.saver.set_skips_idle(true);
         let dir = self.context.config.run_dir.join(HANDOFFS).join(format!("saving-{}", order.container));
         let save =
             |with_memory| self.context.runtime.save(order.container, session.saver.clone(), dir.clone(), with_memory);
@@ -268,12 +263,6 @@ impl Protector {
                 Ok((Copied::Failed, fault))
             }
         }
-    }
-
-    /// Whether a site is known to advance the clocks of a checkpoint that it takes over.
-    async fn advances_clocks(&self, site: SiteId) -> bool {
-        let software = move |core: &mut LoopCore| core.site.announced(now(), &site)?.get::<Software>();
-        self.event_loop.core(software).await.ok().flatten().is_some_and(|its| its.newest_rules >= ADVANCES_CLOCKS)
     }
 
     /// Whether an order's standby has no confirmed copy yet. Rules 2 confirms none, and there only the missing fence shows that.

@@ -346,3 +346,29 @@ fn only_a_validators_or_an_own_sites_announcement_of_a_recovery_leads_to_advice(
         assert_eq!(problems.iter().any(|one| one.problem.contains("follows a recovery")), is_advised, "site {n}");
     }
 }
+
+#[test]
+fn a_site_before_0_4_0_gets_no_commands_and_health_names_it_and_such_vehicles() {
+    use godwit_protocol::record::client::{ClientChange, ClientRecord};
+    use godwit_protocol::version::{OLDEST_PEER_RULES, Software};
+
+    let mut fixture = Fixture::new();
+    let (client, name) =
+        (godwit_protocol::ClientId::from(godwit_ledger::testing::client_key(7).verifying_key()), Text::clipped("bus"));
+    let change = ClientChange::Enroll { client, name, address: Address([10, 77, 9, 1].into()) };
+    fixture.mesh.say(0, Message::Client(ClientRecord { change, attributes: Attributes::default() }));
+    fixture.follow();
+    for (newest_rules, is_too_old) in [(OLDEST_PEER_RULES - 1, true), (OLDEST_PEER_RULES, false)] {
+        let software = Software { version: Text::clipped("X"), newest_rules };
+        let attributes = Some(Arc::new(Attributes::default().with(&software)));
+        let peer = Peer { attributes, announces: true, ..Peer::default() };
+        Arc::make_mut(&mut fixture.snapshot.observed).sites.insert(site(1), peer);
+
+        let refusal = fixture.snapshot.check_takes_commands(&site(1)).err();
+        assert_eq!(refusal.map(|problem| problem.kind), is_too_old.then_some(Kind::Conflict));
+        assert!(fixture.snapshot.check_takes_commands(&site(2)).is_ok(), "a silent site may be of any release");
+        let notes = fixture.snapshot.judge_releases(&[(client, newest_rules)].into());
+        let named = ["site-1 runs godwit X", ": bus"].map(|text| notes.iter().any(|one| one.problem.contains(text)));
+        assert_eq!((named, notes.is_empty()), ([is_too_old; 2], !is_too_old));
+    }
+}

@@ -1,13 +1,12 @@
-//! Publishes this site's report of container states, and subscribes to other sites' reports, over `endings` or `states` streams.
+//! Publishes this site's report of container states, and subscribes to other sites' reports, over `endings` streams.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use godwit_net::{Endpoint, OpenError, PeerStream, Protocol, Refusal, greet};
+use godwit_net::{Endpoint, PeerStream, Protocol, Refusal, greet};
 use godwit_os::deadline::scaled;
-use godwit_protocol::bounded::List;
 use godwit_protocol::{SiteId, decode, encode};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::watch;
@@ -46,6 +45,7 @@ pub(crate) struct Subscriptions {
 impl Subscriptions {
     /// Begins to serve this site's report. To be called once for an endpoint, before it admits members.
     pub fn start(net: &Endpoint, states: &States) -> Self {
+        // A site of 0.4.0 asks for `states` whenever the negotiation of `endings` has failed.
         for protocol in [Protocol::Endings, Protocol::States] {
             let own = states.own.clone();
             net.serve(protocol, move |site, stream| {
@@ -122,34 +122,16 @@ async fn write_frame(stream: &mut PeerStream, bytes: &[u8]) -> io::Result<()> {
 async fn subscribe(net: Endpoint, states: States, site: SiteId) {
     let mut pause = PACE;
     loop {
-        let (protocol, opened) = match net.open(site, Protocol::Endings).await {
-            Err(OpenError::Unsupported { .. }) => (Protocol::States, net.open(site, Protocol::States).await),
-            opened => (Protocol::Endings, opened),
-        };
-        match opened {
+        match net.open(site, Protocol::Endings).await {
             Ok(mut stream) => {
                 // The last report holds if a new stream opens at once, as when a direct connection replaces a relayed one.
                 let mut silence = SILENCE_MAX;
-                while let Ok(Some(report)) = timeout(scaled(silence), read(&net, site, protocol, &mut stream)).await {
+                while let Ok(Some(report)) = timeout(scaled(silence), read(&net, site, &mut stream)).await {
                     silence = if report.copies.is_empty() { SILENCE_MAX } else { SILENCE_WITH_COPIES_MAX };
                     states.set(site, Some(Arc::new(report)));
                     pause = PACE;
                     sleep(PACE).await;
                 }
-            }
-            // A site of the first release sends no reports, so its containers count as running while its gossip arrives. A
-            // connection that breaks during protocol negotiation gives the same error, so keep retrying.
-            Err(OpenError::Unsupported { .. }) => {
-                states.set(
-                    site,
-                    Some(Arc::new(SiteReport::from(Report {
-                        is_complete: true,
-                        entries: List::default(),
-                        early_exits: List::default(),
-                        copies: List::default(),
-                        faults: List::default(),
-                    }))),
-                );
             }
             Err(_) => states.set(site, None),
         }
@@ -159,12 +141,9 @@ async fn subscribe(net: Endpoint, states: States, site: SiteId) {
 }
 
 /// The next report; none if the stream has ended, is silent or is malformed.
-async fn read(net: &Endpoint, site: SiteId, protocol: Protocol, stream: &mut PeerStream) -> Option<SiteReport> {
+async fn read(net: &Endpoint, site: SiteId, stream: &mut PeerStream) -> Option<SiteReport> {
     let bytes = read_frame(net, site, stream, REPORT_MAX).await?;
     let report: Report = decode(&bytes).inspect_err(|_| net.refusals().refuse(site, Refusal::Malformed)).ok()?;
-    if protocol == Protocol::States {
-        return Some(report.into());
-    }
     // A cause that only a later release knows must not hide the states.
     let endings = serde_json::from_slice(&read_frame(net, site, stream, ENDINGS_MAX).await?).unwrap_or_default();
     let ports = Arc::new(decode(&read_frame(net, site, stream, PORT_REPORT_MAX).await?).unwrap_or_default());
@@ -194,26 +173,22 @@ mod tests {
         let (site, mut table) = (reporter.net.site(), ours.table.subscribe());
         let mut subscriptions = Subscriptions::start(&reader.net, &ours);
         subscriptions.connected(site);
-        let assumed = Report::clone(&soon(table.wait_for(|table| table.0.contains_key(&site))).await.unwrap().0[&site]);
+        // The first try finds the protocol unserved.
+        assert!(soon(reader.net.open(site, Protocol::Endings)).await.is_err());
+        assert!(table.borrow().0.is_empty(), "no report is invented");
 
-        theirs.set_own(site, Report { is_complete: false, ..assumed }, BTreeMap::new());
+        let (entries, early_exits, copies, faults) = Default::default();
+        theirs.set_own(site, Report { is_complete: false, entries, early_exits, copies, faults }, BTreeMap::new());
         Subscriptions::start(&reporter.net, &theirs);
         soon(table.wait_for(|table| table.0.get(&site).is_some_and(|report| !report.is_complete))).await.unwrap();
     }
 
     #[tokio::test]
-    async fn sites_of_the_last_release_give_and_get_the_report_without_endings() {
-        let ((new, old), ours, theirs) = (pair(TCP).await, States::default(), States::default());
+    async fn the_states_stream_has_the_report_without_endings() {
+        let ((new, old), ours) = (pair(TCP).await, States::default());
         let (entries, early_exits, copies, faults) = Default::default();
         let report = Report { is_complete: false, entries, early_exits, copies, faults };
-        theirs.set_own(old.net.site(), report.clone(), BTreeMap::new());
-        old.net.serve(Protocol::States, move |_, stream| {
-            let reports = theirs.own.subscribe();
-            async move { drop(publish(stream, Protocol::States, reports).await) }
-        });
-        let mut subscriptions = Subscriptions::start(&new.net, &ours);
-        subscriptions.connected(old.net.site());
-        soon(ours.subscribe().wait_for(|table| table.0.values().any(|its| its.report == report))).await.unwrap();
+        let _subscriptions = Subscriptions::start(&new.net, &ours);
 
         let mut stream = old.net.open(new.net.site(), Protocol::States).await.unwrap();
         for is_complete in [false, true] {

@@ -1,10 +1,9 @@
 //! `godwit member pending`, `approve ID`, `reject` and `promote --auto`: the proposals that travel through the mesh.
 
-use godwit_api::error::Kind;
 use godwit_api::view::{ProposalState, ProposalView, SiteView, StatusView};
 use godwit_os::deadline::scaled;
 use godwit_project::client::ApiClient;
-use godwit_project::terminal::error::{ApiError, CliError};
+use godwit_project::terminal::error::CliError;
 use godwit_project::terminal::input;
 use godwit_project::terminal::output::Out;
 use godwit_project::terminal::output::table::{or_dash, short, table};
@@ -51,11 +50,7 @@ pub async fn decide(api: &ApiClient, id: &str, approves: bool, out: Out) -> Resu
 /// `godwit member promote --auto`.
 pub async fn promote(api: &ApiClient, yes: bool, mut delivery: Delivery, out: Out) -> Result<(), CliError> {
     let own = api.get::<StatusView>(&["v1", "status"], &[]).await?.operator;
-    let candidates: Vec<SiteView> = match api.get(&["v1", "validators", "candidates"], &[]).await {
-        // A site of an older release lacks the route.
-        Err(ApiError::Refused(problem)) if problem.kind == Kind::NotFound => Vec::new(),
-        candidates => candidates?,
-    };
+    let candidates: Vec<SiteView> = api.get(&["v1", "validators", "candidates"], &[]).await?;
     for site in candidates.iter().filter(|site| site.operator != own) {
         let whose =
             site.operator.map_or("the ledger shows no operator".to_owned(), |key| format!("operator {}", short(&key)));
