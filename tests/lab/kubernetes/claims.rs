@@ -72,10 +72,11 @@ pub(super) fn a_successor_has_the_writes_from_abroad(mesh: &Mesh) -> Result<()> 
     let home = mesh.node(1);
     has_journal(mesh, "start")?;
     leave(mesh)?;
-    inside(home, "cd /data; echo abroad >>journal; head -c 3000000 /dev/urandom >blob; md5sum blob >sum")?;
+    inside(home, "cd /data; echo abroad >>journal; head -c 3000000 /dev/urandom >blob; md5sum blob >sum; ln blob twin; mkfifo pipe")?;
     home.kubectl(&format!("delete pod {POD} --timeout 120s"))?;
     has_journal(mesh, "start abroad stop start")?;
     ensure!(inside(home, "cd /data; md5sum -sc sum; stat -c %u:%g blob")? == "1000:2000");
+    inside(home, "cd /data; test blob -ef twin; test -p pipe").context("the fetch has lost a hard link or a FIFO")?;
     ensure!(volumes(home)?.iter().all(|volume| volume["site_name"] == home.name.as_str()), "a copy is left abroad");
     Ok(())
 }

@@ -20,6 +20,9 @@ const HEADERS_MAX: u64 = 64 << 10;
 /// The end marker of an archive.
 pub const END: [u8; 1024] = [0; 1024];
 
+/// The path by which a fetch reads all of a claim's volume, for [`Recipient::Import`].
+pub const WHOLE_CLAIM: &str = "";
+
 /// The reader of an archive, which decides what the archive may hold and lack.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Recipient {

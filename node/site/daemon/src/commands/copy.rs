@@ -18,10 +18,11 @@ use godwit_api::view::{Base64, ExecInput, ExecOutput, FileAction};
 use godwit_config::storage::layout::ENGINE;
 use godwit_containers::ErrorKind;
 use godwit_containers::containers::{DiskOps, kept_volumes_dir};
+use godwit_containers::copy::archive::Recipient;
 use godwit_containers::copy::volume::StagedVolume;
 use godwit_containers::copy::{Budget, FileRoot, archive, fill, lineage};
 use godwit_options::clock::now;
-use godwit_options::{is_path_volume, is_unnamed_of, is_volume_name};
+use godwit_options::{is_claim_volume, is_path_volume, is_unnamed_of, is_volume_name};
 use godwit_protocol::ContainerId;
 use godwit_protocol::operator::Home;
 use godwit_protocol::version::RELEASE_5_RULES;
@@ -59,6 +60,8 @@ struct CopyJob {
     /// For an import, the new volume's directory.
     path: PathBuf,
     action: FileAction,
+    /// For a read, what the archive must hold.
+    recipient: Recipient,
     /// The home whose account is charged.
     home: Option<Home>,
     ticket: Option<Ticket>,
@@ -170,7 +173,7 @@ impl Commands {
             _ => engine(error),
         })?;
         let home = self.context.ledger.borrow().home(&container);
-        self.run_copy(CopyJob { root, path, action, home, ticket, _lock: None }, inputs, out).await
+        self.run_copy(CopyJob { root, path, action, recipient: Recipient::Copy, home, ticket, _lock: None }, inputs, out).await
     }
 
     /// The side of the site that keeps a volume, or is to.
@@ -205,7 +208,7 @@ impl Commands {
             let scope = directory.with_file_name("");
             DirBuilder::new().recursive(true).mode(0o700).create(&scope).map_err(failed)?;
             let root = FileRoot::open(&scope, false).map_err(failed)?;
-            let job = CopyJob { root, path: directory, action, home: Some(home), ticket: None, _lock };
+            let job = CopyJob { root, path: directory, action, recipient: Recipient::Copy, home: Some(home), ticket: None, _lock };
             return self.run_copy(job, inputs, out).await;
         }
         if !is_kept && action != FileAction::Fill {
@@ -220,7 +223,10 @@ impl Commands {
             lineage::begin(&directory);
         }
         let root = FileRoot::open(&directory, is_path_volume(&name)).map_err(failed)?;
-        let job = CopyJob { root, path: path_of(&action), action, home: Some(home), ticket: None, _lock };
+        let is_fetch =
+            is_claim_volume(&name) && matches!(&action, FileAction::Read { path } if path == archive::WHOLE_CLAIM);
+        let recipient = if is_fetch { Recipient::Import } else { Recipient::Copy };
+        let job = CopyJob { root, path: path_of(&action), action, recipient, home: Some(home), ticket: None, _lock };
         self.run_copy(job, inputs, out).await
     }
 
@@ -233,7 +239,7 @@ impl Commands {
         out: &mpsc::Sender<Frame>,
     ) -> Result<Frame, ApiProblem> {
         let (root, action) = (FileRoot::open(directory, false).map_err(|it| problem(&it))?, FileAction::Read { path });
-        let job = CopyJob { root, path: path_of(&action), action, home: None, ticket: None, _lock: None };
+        let job = CopyJob { root, path: path_of(&action), action, recipient: Recipient::Copy, home: None, ticket: None, _lock: None };
         self.run_copy(job, inputs, out).await
     }
 
@@ -302,7 +308,10 @@ impl CopyJob {
         let most = if link.is_guest { GUEST_MANIFEST_MAX } else { MANIFEST_MAX };
         match &self.action {
             FileAction::Read { .. } => {
-                for path in archive::pack(&self.root.tree(&self.path, None, budget)?, &mut output)? {
+                let tree = self.root.tree(&self.path, None, budget)?;
+                let skipped = archive::pack_entries(&tree, &mut output, self.recipient)?;
+                output.write_all(&archive::END)?;
+                for path in skipped {
                     link.send(ExecOutput::Stderr { data: Base64(format!("{}\n", path.display()).into_bytes()) })?;
                 }
             }

@@ -9,6 +9,7 @@ use godwit_api::application::CopyTarget;
 use godwit_api::operation::unexpected;
 use godwit_api::view::{Base64, ExecInput, ExecOutput, FileAction};
 use godwit_api::{ApiProblem, Kind};
+use godwit_containers::copy::archive::WHOLE_CLAIM;
 use godwit_kube::MobilePod;
 use godwit_oci::remount::CONTENT;
 use godwit_os::deadline::scaled;
@@ -90,7 +91,7 @@ impl Controller {
         (source, old): (SiteId, &str),
         new: &str,
     ) -> Result<Bytes, ApiProblem> {
-        let mut export = self.open_copy(source, old, FileAction::Read { path: "/".to_owned() }).await?;
+        let mut export = self.open_copy(source, old, FileAction::Read { path: WHOLE_CLAIM.to_owned() }).await?;
         let import = self.open_copy(self.context.me, new, FileAction::Import { replace: false }).await?;
         let stalled = |_| ApiProblem::new(Kind::Timeout, "that site has stopped sending");
         let (mut size, mut told) = (Bytes(0), Instant::now());
