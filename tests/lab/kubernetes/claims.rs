@@ -72,7 +72,10 @@ pub(super) fn a_successor_has_the_writes_from_abroad(mesh: &Mesh) -> Result<()> 
     let home = mesh.node(1);
     has_journal(mesh, "start")?;
     leave(mesh)?;
-    inside(home, "cd /data; echo abroad >>journal; head -c 3000000 /dev/urandom >blob; md5sum blob >sum; ln blob twin; mkfifo pipe")?;
+    inside(
+        home,
+        "cd /data; echo abroad >>journal; head -c 3000000 /dev/urandom >blob; md5sum blob >sum; ln blob twin; mkfifo pipe",
+    )?;
     home.kubectl(&format!("delete pod {POD} --timeout 120s"))?;
     has_journal(mesh, "start abroad stop start")?;
     ensure!(inside(home, "cd /data; md5sum -sc sum; stat -c %u:%g blob")? == "1000:2000");

@@ -74,7 +74,7 @@ pub struct KubernetesSettings {
     pub address: Ipv4Addr,
     /// The namespaces in which the Pods of other clusters may run.
     pub guest_namespaces: BTreeSet<String>,
-    /// Those of [`godwit_kube::template::SENSITIVE`] that their templates may use.
+    /// Those of [`godwit_options::SENSITIVE`] that their templates may use.
     pub guest_fields: BTreeSet<String>,
 }
 

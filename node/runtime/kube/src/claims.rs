@@ -2,6 +2,7 @@
 //!
 //! No kubelet mounts such a volume: its CSI driver is only a name.
 
+use godwit_options::CLAIM_PREFIX;
 use k8s_openapi::api::core::v1::{
     Event, ObjectReference, PersistentVolume, PersistentVolumeClaim, PersistentVolumeClaimSpec, Pod,
 };
@@ -33,9 +34,6 @@ const HOLDER: &str = "godwit.io/holder";
 
 /// The value of [`COPY`] before the first use. A volume that has lost its annotations is thus not taken for a new one.
 const NEW: &str = "new";
-
-/// The beginning of the mesh's names for the data of claims.
-pub const PREFIX: &str = "pvc+";
 
 /// The whereabouts of a claim's data.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -79,7 +77,7 @@ impl ClaimVolume {
     /// Whether a named volume is a present or former copy of its data.
     #[must_use]
     pub fn has_copy(&self, name: &str) -> bool {
-        name.split_once('.').is_some_and(|(handle, _)| handle == self.handle() && handle.starts_with(PREFIX))
+        name.split_once('.').is_some_and(|(handle, _)| handle == self.handle() && handle.starts_with(CLAIM_PREFIX))
     }
 
     /// The content of its annotations.
@@ -137,7 +135,7 @@ fn volume_for(claim: &PersistentVolumeClaim, class: &StorageClass) -> Result<Per
             "accessModes": spec.access_modes,
             "capacity": spec.resources.and_then(|resources| resources.requests),
             "claimRef": claim.object_ref(&()),
-            "csi": { "driver": DRIVER, "volumeHandle": format!("{PREFIX}{uid}") },
+            "csi": { "driver": DRIVER, "volumeHandle": format!("{CLAIM_PREFIX}{uid}") },
             "nodeAffinity": { "required": { "nodeSelectorTerms": [{ "matchExpressions": [node] }] } },
             "persistentVolumeReclaimPolicy": class.reclaim_policy,
             "storageClassName": class.metadata.name,

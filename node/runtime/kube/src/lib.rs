@@ -28,12 +28,11 @@ pub use credentials::{cluster_name, site_kubeconfig};
 pub use log_filter::LogFilter;
 pub use mobile_pod::{HooksSpec, MobilePod, MobilePodSpec, MobilePodStatus, SharingSpec, Step};
 pub use node::{NodeState, Resources};
-pub use open_ports::{OpenPorts, PortRange};
 pub use pod::{PodName, PodPlan, PodState};
-pub use scheduling::{Scheduling, Taints};
+pub use scheduling::Taints;
 pub use site_mounts::{MountSource, SiteMount};
 pub use stand_in::{StandIn, StandInStatus};
-pub use template::{Member, PodTemplate, Role, Template};
+pub use template::{Member, PodTemplate, Template};
 pub use virtual_node::KeeperLease;
 
 /// The name of the RuntimeClass and of containerd's handler.

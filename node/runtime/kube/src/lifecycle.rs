@@ -115,7 +115,7 @@ fn probe(container: &Container, given: &api::Probe) -> Result<Probe, String> {
             let variables = container.env.iter().flatten();
             let values: BTreeMap<_, _> =
                 variables.map(|one| (one.name.clone(), one.value.clone().unwrap_or_default())).collect();
-            let words = command(exec)?.into_iter().map(|word| crate::data::expand(&word, &values));
+            let words = command(exec)?.into_iter().map(|word| godwit_options::pod_data::expand(&word, &values));
             Handler::Exec(bounded(words)?)
         }
         (None, Some(get), None, None) => http(container, get)?,

@@ -5,14 +5,15 @@
 
 use std::collections::BTreeMap;
 
+use godwit_options::OpenPorts;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use kube::api::ListParams;
 use kube::core::{Selector, SelectorExt};
 use kube::{Api, ResourceExt};
 
 use crate::cluster::{Cluster, Error, answer};
-use crate::open_ports::of_type;
-use crate::{CONTAINER_LABEL, OpenPorts, PodPlan, PodTemplate, StandIn};
+use crate::open_ports::{of_type, open_ports_of};
+use crate::{CONTAINER_LABEL, PodPlan, PodTemplate, StandIn};
 
 /// The annotation with the chart's value `acceptUnenforcedNetworkPolicies`.
 const ACCEPTED: &str = "godwit.io/accept-unenforced-network-policies";
@@ -39,7 +40,7 @@ impl Cluster {
     pub async fn open_ports(&self, pod: &StandIn) -> Result<Option<OpenPorts>, Error> {
         let policies = self.policies_selecting(pod.namespace(), &pod.labels()).await?;
         let template = PodTemplate::parse(&PodTemplate::of_stand_in(&pod.pod).to_string()).map_err(Error::Refused)?;
-        match OpenPorts::of(&policies, &template) {
+        match open_ports_of(&policies, &template) {
             Ok(open) => Ok(open),
             Err(why) => {
                 let problem =

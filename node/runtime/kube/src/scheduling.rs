@@ -4,8 +4,9 @@
 //! Invariant: Kubernetes evicts neither a stand-in nor a worker for a taint. Both tolerate every `NoExecute` taint for decades,
 //! and a toleration with `tolerationSeconds` counts for nothing here.
 
+use godwit_options::Scheduling;
 use k8s_openapi::api::core::v1::{Node, Pod, PodSpec, Taint, Toleration};
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 
 use crate::cluster::{Cluster, Error, answer};
 use crate::virtual_node::MARK;
@@ -26,16 +27,6 @@ const MIRRORED: [&str; 3] =
 /// Autoscalers set these in place of a cordon, before they remove a node.
 const DRAINING: [&str; 3] = ["karpenter.sh/disrupted", "karpenter.sh/disruption", "ToBeDeletedByClusterAutoscaler"];
 
-/// The tolerations and the priority class that a Pod's author has given it.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Scheduling {
-    tolerations: Vec<Toleration>,
-    priority_class: Option<String>,
-}
-
-impl Eq for Scheduling {}
-
 /// The taints of a real node.
 #[derive(Clone, Debug, Default)]
 pub struct Taints {
@@ -50,7 +41,7 @@ fn every_eviction(toleration_seconds: Option<i64>) -> Toleration {
 
 /// The tolerations of a worker Pod. Its site moves it off a tainted node, and the ledger decides whether a site is lost.
 pub(crate) fn worker_tolerations(spec: &PodSpec) -> Vec<Toleration> {
-    let mut all = Scheduling::of(spec).tolerations;
+    let mut all = scheduling_in(spec).tolerations;
     all.push(every_eviction(Some(i32::MAX.into())));
     all
 }
@@ -63,58 +54,37 @@ pub(crate) fn is_drained(node: &Node) -> bool {
         })
 }
 
-impl Scheduling {
-    fn of(spec: &PodSpec) -> Self {
-        let mut tolerations = spec.tolerations.clone().unwrap_or_default();
-        if let Some(at) = tolerations.iter().position(|it| it.key.as_deref() == Some(MARK)) {
+fn scheduling_in(spec: &PodSpec) -> Scheduling {
+    let mut tolerations = spec.tolerations.clone().unwrap_or_default();
+    if let Some(at) = tolerations.iter().position(|it| it.key.as_deref() == Some(MARK)) {
+        tolerations.remove(at);
+        // The chart of 0.2.0 adds this one next.
+        if tolerations.get(at) == Some(&every_eviction(None)) {
             tolerations.remove(at);
-            // The chart of 0.2.0 adds this one next.
-            if tolerations.get(at) == Some(&every_eviction(None)) {
-                tolerations.remove(at);
-            }
-        }
-        tolerations.retain(|it| it.toleration_seconds.is_none());
-        Self { tolerations, priority_class: spec.priority_class_name.clone().filter(|name| !name.is_empty()) }
-    }
-
-    /// That of a Pod which tolerates every taint.
-    #[must_use]
-    pub fn tolerating_all() -> Self {
-        let all = Toleration { operator: Some("Exists".into()), ..Toleration::default() };
-        Self { tolerations: vec![all], priority_class: None }
-    }
-
-    /// Keeps the fields that `allows` accepts, by their names in [`SENSITIVE`](crate::template::SENSITIVE). Never keeps a
-    /// critical class, for which a kubelet evicts other Pods.
-    #[must_use]
-    pub fn limited_to(self, allows: impl Fn(&str) -> bool) -> Self {
-        Self {
-            tolerations: if allows("tolerations") { self.tolerations } else { Vec::new() },
-            priority_class: self
-                .priority_class
-                .filter(|name| allows("priorityClassName") && !name.starts_with("system-")),
         }
     }
+    tolerations.retain(|it| it.toleration_seconds.is_none());
+    Scheduling { tolerations, priority_class: spec.priority_class_name.clone().filter(|name| !name.is_empty()) }
+}
 
-    fn tolerates(&self, taint: &Taint) -> bool {
-        let covers = |field: Option<&str>, value: &str| field.is_none_or(|its| its.is_empty() || its == value);
-        let matches = |it: &Toleration| {
-            let has_value = match it.operator.as_deref().unwrap_or_default() {
-                "Exists" => true,
-                "" | "Equal" => it.value.as_deref().unwrap_or_default() == taint.value.as_deref().unwrap_or_default(),
-                _ => false,
-            };
-            has_value && covers(it.key.as_deref(), &taint.key) && covers(it.effect.as_deref(), &taint.effect)
+fn tolerates(pod: &Scheduling, taint: &Taint) -> bool {
+    let covers = |field: Option<&str>, value: &str| field.is_none_or(|its| its.is_empty() || its == value);
+    let matches = |it: &Toleration| {
+        let has_value = match it.operator.as_deref().unwrap_or_default() {
+            "Exists" => true,
+            "" | "Equal" => it.value.as_deref().unwrap_or_default() == taint.value.as_deref().unwrap_or_default(),
+            _ => false,
         };
-        !INTOLERABLE.contains(&&*taint.key) && self.tolerations.iter().any(matches)
-    }
+        has_value && covers(it.key.as_deref(), &taint.key) && covers(it.effect.as_deref(), &taint.effect)
+    };
+    !INTOLERABLE.contains(&&*taint.key) && pod.tolerations.iter().any(matches)
 }
 
 impl Template {
     /// Its tolerations and priority class.
     #[must_use]
     pub fn scheduling(&self) -> Scheduling {
-        Scheduling::of(&self.spec)
+        scheduling_in(&self.spec)
     }
 }
 
@@ -124,7 +94,7 @@ impl MobilePod {
     pub fn scheduling<'a>(&self, pods: impl IntoIterator<Item = &'a StandIn>) -> Scheduling {
         let of_stand_in = pods.into_iter().find(|pod| pod.owns(self)).and_then(|pod| pod.pod.spec.clone());
         let spec = of_stand_in.or_else(|| PodSpec::deserialize(&self.spec.template["spec"]).ok());
-        Scheduling::of(&spec.unwrap_or_default())
+        scheduling_in(&spec.unwrap_or_default())
     }
 }
 
@@ -150,7 +120,7 @@ impl Taints {
     /// Whether a Pod tolerates all of them, those that are only a preference too.
     #[must_use]
     pub fn suit(&self, pod: &Scheduling) -> bool {
-        self.all.iter().all(|taint| pod.tolerates(taint))
+        self.all.iter().all(|taint| tolerates(pod, taint))
     }
 
     /// The reason for which a Pod must leave the node. A kubelet does not count a worker's files, and would evict others for them.
@@ -159,7 +129,7 @@ impl Taints {
     }
 
     fn untolerated(&self, pod: &Scheduling, counts: fn(&Taint) -> bool) -> Option<String> {
-        let Taint { key, value, effect, .. } = self.all.iter().find(|taint| counts(taint) && !pod.tolerates(taint))?;
+        let Taint { key, value, effect, .. } = self.all.iter().find(|taint| counts(taint) && !tolerates(pod, taint))?;
         let value = value.as_ref().map(|value| format!("={value}")).unwrap_or_default();
         let consequence = if INTOLERABLE.contains(&key.as_str()) {
             "under which its kubelet takes no Pod"
@@ -223,7 +193,7 @@ impl Cluster {
         }
         let evicted = |Pod { metadata, spec, status }| {
             status?.phase.filter(|phase| phase == "Running")?;
-            Some((metadata.labels?.remove(CONTAINER_LABEL)?, taints.eviction(&Scheduling::of(&spec?))?))
+            Some((metadata.labels?.remove(CONTAINER_LABEL)?, taints.eviction(&scheduling_in(&spec?))?))
         };
         Ok(self.workers().await?.into_iter().filter_map(evicted).collect())
     }
@@ -240,9 +210,9 @@ mod tests {
     fn judged(key: &str, effect: &str, tolerations: &Value) -> (bool, bool) {
         let all = typed(json!([{ "key": key, "value": "db", "effect": effect }])).unwrap();
         let mut spec: PodSpec = typed(json!({ "containers": [], "tolerations": tolerations })).unwrap();
-        let (taints, pod) = (Taints { node: "n".into(), all }, Scheduling::of(&spec));
+        let (taints, pod) = (Taints { node: "n".into(), all }, scheduling_in(&spec));
         spec.tolerations = Some(worker_tolerations(&spec));
-        assert_eq!(Scheduling::of(&spec), pod, "a worker tolerates what its Pod does");
+        assert_eq!(scheduling_in(&spec), pod, "a worker tolerates what its Pod does");
         (taints.refusal(&pod).is_none(), taints.eviction(&pod).is_none())
     }
 

@@ -13,7 +13,7 @@ use std::process::{Command, Stdio};
 use std::time::{SystemTime, UNIX_EPOCH};
 use std::{env, fs};
 
-use rustix::time::{ClockId, clock_gettime};
+use godwit_os::uptime_ms;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -35,13 +35,6 @@ pub struct Deadline {
     pub wall_ms: u64,
     /// The deadline on the clock of [`uptime_ms`].
     pub uptime_ms: u64,
-}
-
-/// Milliseconds since boot, including time in suspend (`CLOCK_BOOTTIME`).
-#[must_use]
-pub fn uptime_ms() -> u64 {
-    let now = clock_gettime(ClockId::Boottime);
-    now.tv_sec.unsigned_abs() * 1000 + now.tv_nsec.unsigned_abs() / 1_000_000
 }
 
 impl Deadline {

@@ -37,7 +37,7 @@ pub fn system() -> Time {
 
 /// Milliseconds since the machine's boot, including time in suspend.
 pub fn uptime_ms() -> i64 {
-    godwit_oci::fence::uptime_ms().cast_signed()
+    godwit_os::uptime_ms().cast_signed()
 }
 
 /// The mesh's time minus [`uptime_ms`]; `None` while the system clock is used.

@@ -14,6 +14,7 @@ mod named_networks;
 mod network;
 mod on_drain;
 mod pod_claims;
+pub mod pod_data;
 mod pod_member;
 mod pod_volumes;
 mod refusal;
@@ -44,8 +45,10 @@ pub use named_networks::{DEFAULT_NETWORK, NETWORK_RULES, project_network};
 pub use network::{ALL_SITES, DNS_RULES, ENTRY_SITES_MAX, HOST_GATEWAY, port_key};
 pub use network::{AnyPort, NetworkOptions};
 pub use on_drain::OnDrain;
-pub use pod_claims::is_claim_volume;
-pub use pod_member::{PodContainer, PodMember};
+pub use pod_claims::{CLAIM_PREFIX, is_claim_volume};
+pub use pod_member::{
+    CONTAINERS_MAX, OpenPorts, PodContainer, PodMember, PortRange, Role, SENSITIVE, Scheduling, is_dns_label,
+};
 pub use pod_volumes::{PodMount, PodVolumes};
 pub use refusal::Refusal;
 pub use schedule::{JobSchedule, RunTimeout};

@@ -1,15 +1,16 @@
 //! The named volumes that hold the data of a Pod's claims. They are path volumes, so an empty one differs from a missing one.
 
-use godwit_kube::claims::PREFIX;
-
 use super::volumes::UNFILLED;
 use super::{PodMember, RunOptions, VOLUMES_MAX, is_volume_name};
+
+/// The beginning of the mesh's names for the data of claims.
+pub const CLAIM_PREFIX: &str = "pvc+";
 
 /// Kubernetes' limit for the name of an object.
 const CLAIM_NAME_MAX: usize = 253;
 
 pub fn is_claim_volume(name: &str) -> bool {
-    name.starts_with(PREFIX) && is_volume_name(name)
+    name.starts_with(CLAIM_PREFIX) && is_volume_name(name)
 }
 
 impl RunOptions {
@@ -28,7 +29,9 @@ impl PodMember {
             claim.len() <= CLAIM_NAME_MAX && is_claim_volume(volume) && options.named_volumes.contains_key(volume)
         };
         if self.claims.len() > VOLUMES_MAX || !self.claims.iter().all(is_valid) {
-            return Err(format!("a container has at most {VOLUMES_MAX} claims, each with a named volume `{PREFIX}…`"));
+            return Err(format!(
+                "a container has at most {VOLUMES_MAX} claims, each with a named volume `{CLAIM_PREFIX}…`"
+            ));
         }
         Ok(())
     }

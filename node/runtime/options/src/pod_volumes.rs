@@ -79,7 +79,7 @@ impl PodVolumes {
         for PodMount { sub_path, path, .. } in &self.mounts {
             let is_kernels = ["/proc", "/sys", "/dev"].iter().any(|root| Path::new(path).starts_with(root));
             let is_plain = is_volume(path) && path.len() < PATH_MAX && !path.contains([':', ']', '\n']);
-            if !is_plain || is_kernels && path != godwit_oci::member::SHM {
+            if !is_plain || is_kernels && path != "/dev/shm" {
                 return Err(format!(
                     "mountPath `{path:.200}`: expected /dev/shm, or a path outside of /proc, /sys and /dev"
                 ));

@@ -3,7 +3,6 @@
 //! A path volume has [`PATH_MARK`] in its name. Containers see only its entry `content`; beside that lies the record of the last
 //! `apply`, which so moves with it. The name decides this, so that no container mounts the whole of such a volume.
 
-use godwit_oci::remount::{Remount, VolumePart};
 use godwit_protocol::ContainerId;
 pub use godwit_protocol::volume::{MAX_VOLUMES as VOLUMES_MAX, PATH_MARK};
 use serde::{Deserialize, Serialize};
@@ -121,20 +120,6 @@ impl RunOptions {
             self.named_volumes.insert(new.to_owned(), at);
         }
         self.volume_mounts.iter_mut().filter(|one| one.volume == old).for_each(|one| new.clone_into(&mut one.volume));
-    }
-
-    /// The list for the OCI runtime.
-    pub fn remounts(&self) -> Vec<Remount> {
-        let remount = |mount: &VolumeMount| {
-            let part = match (is_path_volume(&mount.volume), mount.file) {
-                (false, _) => VolumePart::Whole,
-                (true, false) => VolumePart::Directory,
-                (true, true) => VolumePart::File,
-            };
-            let from = self.named_volumes.get(&mount.volume)?.clone();
-            Some(Remount { from, part, to: mount.path.clone(), read_only: mount.read_only })
-        };
-        self.volume_mounts.iter().filter_map(remount).collect()
     }
 
     /// Checks `volume_mounts` against `named_volumes`, and against the paths of the volumes without a name.

@@ -9,8 +9,8 @@ use std::path::PathBuf;
 
 use godwit_api::view::Registration;
 use godwit_containers::migration::work_dir::WorkDir;
-use godwit_kube::template::SENSITIVE;
 use godwit_ledger::store::FEWEST_RETAINED;
+use godwit_options::SENSITIVE;
 use godwit_protocol::application::AddedCapabilities;
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::constraints::{

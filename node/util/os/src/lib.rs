@@ -5,3 +5,12 @@ pub mod deadline;
 pub mod disk;
 pub mod file;
 pub mod text;
+
+use rustix::time::{ClockId, clock_gettime};
+
+/// Milliseconds since boot, including time in suspend (`CLOCK_BOOTTIME`).
+#[must_use]
+pub fn uptime_ms() -> u64 {
+    let now = clock_gettime(ClockId::Boottime);
+    now.tv_sec.unsigned_abs() * 1000 + now.tv_nsec.unsigned_abs() / 1_000_000
+}

@@ -9,6 +9,8 @@ use std::os::unix::fs::{DirBuilderExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 
 use data_encoding::BASE64;
+use godwit_oci::remount::{Remount, VolumePart};
+use godwit_options::{RunOptions, VolumeMount, is_path_volume};
 use godwit_protocol::ContainerId;
 
 use super::job::JobLogs;
@@ -60,7 +62,7 @@ pub(super) fn write(config: &Config, deploy: &Deploy, spec_dir: Option<&Path>) -
     directories::unpack_all(&deploy.options, &deploy.volumes, &bound[deploy.options.files.len()..])
         .map_err(ErrorKind::io("unpack into", &directory))?;
     if !deploy.options.volume_mounts.is_empty() {
-        write_json_synced(&config.remounts_file(deploy.container), &deploy.options.remounts())?;
+        write_json_synced(&config.remounts_file(deploy.container), &remounts(&deploy.options))?;
     }
     if deploy.options.init {
         let from = spec_dir.map_or_else(host_init, |directory| Ok(directory.join(INIT)))?;
@@ -104,4 +106,18 @@ pub(super) fn remove(config: &Config, container: ContainerId) -> Result<(), Erro
 fn host_init() -> Result<PathBuf, ErrorKind> {
     let missing = || ErrorKind::Unsupported("`--init` needs an init program at this site: apt-get install tini".into());
     INIT_PROGRAMS.into_iter().map(PathBuf::from).find(|path| path.is_file()).ok_or_else(missing)
+}
+
+/// The list of a container's mounts of named volumes, for the OCI runtime.
+fn remounts(options: &RunOptions) -> Vec<Remount> {
+    let remount = |mount: &VolumeMount| {
+        let part = match (is_path_volume(&mount.volume), mount.file) {
+            (false, _) => VolumePart::Whole,
+            (true, false) => VolumePart::Directory,
+            (true, true) => VolumePart::File,
+        };
+        let from = options.named_volumes.get(&mount.volume)?.clone();
+        Some(Remount { from, part, to: mount.path.clone(), read_only: mount.read_only })
+    };
+    options.volume_mounts.iter().filter_map(remount).collect()
 }

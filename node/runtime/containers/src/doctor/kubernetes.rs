@@ -2,8 +2,9 @@
 
 use std::path::Path;
 
-use godwit_kube::{Cluster, Scheduling, cluster_name};
+use godwit_kube::{Cluster, cluster_name};
 use godwit_oci::host_programs::HOST_PATH;
+use godwit_options::Scheduling;
 
 use super::{Check, DEADLINE};
 use crate::config::KubernetesSettings;

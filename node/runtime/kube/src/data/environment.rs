@@ -1,95 +1,13 @@
-//! A container's variables: `env`, `envFrom`, and the expansion of `$(NAME)`.
-//!
-//! The Pod has no address while its home resolves them, so the site that starts the container expands them.
+//! Resolves a container's variables from `env` and `envFrom`, and expands its arguments.
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
 
+use godwit_options::pod_data::{Variable, VariableValue, check_size, expand};
 use k8s_openapi::api::core::v1::{Container, EnvVar};
-use serde::{Deserialize, Serialize};
 
+use super::DataSources;
 use super::references::Reference;
-use super::{DataSources, PodData, check_size};
 use crate::{Resources, Template};
-
-/// Linux starts no program with a longer argument or variable.
-const STRING_MAX: usize = 128 << 10;
-
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Variable(String, VariableValue);
-
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-enum VariableValue {
-    Literal(String),
-    /// A text that may name earlier variables.
-    Pattern(String),
-    PodAddress,
-    HostAddress,
-}
-
-impl Variable {
-    pub(super) fn size(&self) -> usize {
-        match &self.1 {
-            VariableValue::Literal(text) | VariableValue::Pattern(text) => self.0.len() + text.len(),
-            VariableValue::PodAddress | VariableValue::HostAddress => self.0.len(),
-        }
-    }
-}
-
-/// Replaces `$(NAME)` with a variable's value, and `$$` with `$`. An unknown name stays as it is.
-///
-/// # Errors
-/// If the result is too long for an argument.
-pub fn expand(text: &str, variables: &BTreeMap<String, String>) -> Result<String, String> {
-    let (mut expanded, mut rest) = (String::new(), text);
-    // Past the last `)` nothing is searched for, which keeps the work linear.
-    let unclosed = text.rsplit(')').next().map_or(0, str::len);
-    while let Some(at) = rest.find('$').filter(|_| expanded.len() < STRING_MAX) {
-        expanded += &rest[..at];
-        rest = &rest[at..];
-        let reference = rest.strip_prefix("$(").filter(|it| it.len() > unclosed).and_then(|it| it.split_once(')'));
-        let (replacement, after) = match reference {
-            Some((name, after)) => (variables.get(name).map_or(&rest[..name.len() + 3], String::as_str), after),
-            None => ("$", rest.strip_prefix("$$").unwrap_or(&rest[1..])),
-        };
-        expanded += replacement;
-        rest = after;
-    }
-    if expanded.len() + rest.len() >= STRING_MAX {
-        return Err(format!("an argument or variable expands to more than {} KiB", STRING_MAX >> 10));
-    }
-    Ok(expanded + rest)
-}
-
-impl PodData {
-    /// The container's variables, in a Pod and on a host with these addresses.
-    ///
-    /// # Errors
-    /// Names the first variable that no process can have.
-    pub fn environment(&self, pod: Ipv4Addr, host: Ipv4Addr) -> Result<BTreeMap<String, String>, String> {
-        let (mut all, mut bytes) = (BTreeMap::new(), 0);
-        for Variable(name, value) in &self.env {
-            let value = match value {
-                VariableValue::Literal(text) => text.clone(),
-                VariableValue::Pattern(text) => expand(text, &all).map_err(|why| format!("{name:.80}: {why}"))?,
-                VariableValue::PodAddress => pod.to_string(),
-                VariableValue::HostAddress => host.to_string(),
-            };
-            if name.is_empty() || name.contains(['=', '\0']) {
-                return Err(format!("`{name:.80}` is no name of a variable"));
-            }
-            if value.contains('\0') || value.len() >= STRING_MAX {
-                let most = STRING_MAX >> 10;
-                return Err(format!("the variable {name:.80} has a NUL or more than {most} KiB: mount it as a file"));
-            }
-            bytes += name.len() + value.len();
-            check_size(bytes)?;
-            all.insert(name.clone(), value);
-        }
-        Ok(all)
-    }
-}
 
 impl Template {
     /// Its `command` and `args`, expanded.

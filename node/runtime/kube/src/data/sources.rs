@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::time::UNIX_EPOCH;
 
+use godwit_options::pod_data::{PodData, expand};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{ConfigMap, Pod, PodSpec, Secret, Service};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
@@ -12,8 +13,8 @@ use kube::Api;
 use kube::api::ListParams;
 
 use super::references::Reference;
-use super::volumes::fs_group;
-use super::{DataMount, PodData, expand, is_data, mount_point, service_links};
+use super::volumes::{fs_group, part};
+use super::{is_data, mount_point, service_links};
 use crate::cluster::{Cluster, Error, answer};
 use crate::{Resources, StandIn, Template};
 
@@ -136,8 +137,8 @@ impl DataSources {
                 Some(pattern) => expand(pattern, &variables)?,
                 None => mount.sub_path.clone().unwrap_or_default(),
             };
-            let part = DataMount::part(self.files(volume, template, limits)?, &sub_path);
-            data.mounts.insert(mount_point(&mount.mount_path), part);
+            let selected = part(self.files(volume, template, limits)?, &sub_path);
+            data.mounts.insert(mount_point(&mount.mount_path), selected);
             data.check_mounts()?;
         }
         Ok(data)

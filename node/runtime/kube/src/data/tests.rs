@@ -1,9 +1,10 @@
 use std::collections::BTreeMap;
 
+use godwit_options::pod_data::{PodData, expand};
 use serde_json::{Value, json};
 
+use super::DataSources;
 use super::sources::SourceObject;
-use super::{DataSources, PodData, expand};
 use crate::{Resources, Template};
 
 fn spec() -> Value {

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use godwit_options::pod_data::{DataFile, DataMount, check_size};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{DownwardAPIVolumeFile, KeyToPath, Volume};
 
 use super::references::Reference;
-use super::{DataFile, DataMount, DataSources, check_size, cleaned};
+use super::{DataSources, cleaned};
 use crate::{Resources, Template};
 
 const DEFAULT_MODE: i32 = 0o644;
@@ -68,20 +69,18 @@ pub(super) fn fs_group(template: &Template) -> Option<u32> {
     template.spec.security_context.as_ref()?.fs_group?.try_into().ok()
 }
 
-impl DataMount {
-    /// The part of a volume that a `subPath` selects. One that does not exist is an empty directory, as with the kubelet.
-    pub(super) fn part(mut files: BTreeMap<String, DataFile>, sub_path: &str) -> Self {
-        let sub_path = cleaned(sub_path);
-        if sub_path.is_empty() {
-            return Self::Directory(files);
-        }
-        if let Some(file) = files.remove(&sub_path) {
-            return Self::File(file);
-        }
-        let prefix = sub_path + "/";
-        let inside = |(path, file): (String, DataFile)| Some((path.strip_prefix(&prefix)?.to_owned(), file));
-        Self::Directory(files.into_iter().filter_map(inside).collect())
+/// The part of a volume that a `subPath` selects. One that does not exist is an empty directory, as with the kubelet.
+pub(super) fn part(mut files: BTreeMap<String, DataFile>, sub_path: &str) -> DataMount {
+    let sub_path = cleaned(sub_path);
+    if sub_path.is_empty() {
+        return DataMount::Directory(files);
     }
+    if let Some(file) = files.remove(&sub_path) {
+        return DataMount::File(file);
+    }
+    let prefix = sub_path + "/";
+    let inside = |(path, file): (String, DataFile)| Some((path.strip_prefix(&prefix)?.to_owned(), file));
+    DataMount::Directory(files.into_iter().filter_map(inside).collect())
 }
 
 impl DataSources {

@@ -1,4 +1,4 @@
-//! Takes out of a worker Pod what its site supplies from [`PodData`](super::PodData).
+//! Takes out of a worker Pod what its site supplies from [`PodData`](godwit_options::pod_data::PodData).
 //!
 //! At home the kubelet mounts the volumes with a service account's token, and so renews the token.
 

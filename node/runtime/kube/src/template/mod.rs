@@ -11,15 +11,16 @@ pub(crate) mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use godwit_options::SENSITIVE;
 use k8s_openapi::api::core::v1::{Container, PodSpec, PodTemplateSpec, Volume};
 use serde_json::{Value, json};
 
 use crate::node::{GPU, Resources};
 use crate::quantity::thousandths;
 use fields::Scope;
-pub use names::{is_dns_label, short_name};
+pub use names::short_name;
 pub use placement::Placement;
-pub use split::{CONTAINERS_MAX, Member, PodTemplate, Role};
+pub use split::{Member, PodTemplate};
 
 /// The longest template, as JSON.
 const BYTES_MAX: usize = 256 << 10;
@@ -39,10 +40,6 @@ const SAFE_SYSCTLS: [&str; 12] = [
     "net.ipv4.tcp_syncookies",
     "net.ipv4.tcp_wmem",
 ];
-
-/// What a guest's template may use only with the consent of the target's operator.
-pub const SENSITIVE: [&str; 6] =
-    ["annotations", "configMap", "priorityClassName", "secret", "serviceAccount", "tolerations"];
 
 /// The template of a Pod with one container that can move.
 #[derive(Clone, Debug, PartialEq)]

@@ -2,26 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use godwit_options::{CONTAINERS_MAX, Role, is_dns_label};
 use k8s_openapi::api::core::v1::{Container, EnvVarSource, Pod, PodSpec};
-use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::{Placement, Scope, Template, is_dns_label, is_reserved, unless_refused};
-
-/// The most containers of a Pod, init containers included. Each takes a worker Pod of its node's 110.
-pub const CONTAINERS_MAX: usize = 32;
-
-/// A container's role in its Pod.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Role {
-    /// An init container that completes before the next starts.
-    Init,
-    /// An init container with `restartPolicy: Always`.
-    Sidecar,
-    /// One of `spec.containers`.
-    Main,
-}
+use super::{Placement, Scope, Template, is_reserved, unless_refused};
 
 /// One container of a Pod.
 #[derive(Clone, Debug, PartialEq)]
@@ -102,7 +87,7 @@ impl PodTemplate {
     }
 
     /// The template for the `MobilePod` of a stand-in. It lacks the fields that the stand-in's own cluster acts on, which
-    /// another cluster would take only with its operator's consent. Workers get their [`Scheduling`](crate::Scheduling) separately.
+    /// another cluster would take only with its operator's consent. Workers get their [`Scheduling`](godwit_options::Scheduling) separately.
     #[must_use]
     pub fn of_stand_in(pod: &Pod) -> Value {
         let mut spec = PodSpec {

@@ -1,5 +1,7 @@
 //! Tests of the templates that are accepted, and of their members.
 
+use godwit_options::{Role, is_dns_label};
+
 use super::*;
 use crate::MountSource;
 

@@ -173,7 +173,12 @@ impl Commands {
             _ => engine(error),
         })?;
         let home = self.context.ledger.borrow().home(&container);
-        self.run_copy(CopyJob { root, path, action, recipient: Recipient::Copy, home, ticket, _lock: None }, inputs, out).await
+        self.run_copy(
+            CopyJob { root, path, action, recipient: Recipient::Copy, home, ticket, _lock: None },
+            inputs,
+            out,
+        )
+        .await
     }
 
     /// The side of the site that keeps a volume, or is to.
@@ -208,7 +213,15 @@ impl Commands {
             let scope = directory.with_file_name("");
             DirBuilder::new().recursive(true).mode(0o700).create(&scope).map_err(failed)?;
             let root = FileRoot::open(&scope, false).map_err(failed)?;
-            let job = CopyJob { root, path: directory, action, recipient: Recipient::Copy, home: Some(home), ticket: None, _lock };
+            let job = CopyJob {
+                root,
+                path: directory,
+                action,
+                recipient: Recipient::Copy,
+                home: Some(home),
+                ticket: None,
+                _lock,
+            };
             return self.run_copy(job, inputs, out).await;
         }
         if !is_kept && action != FileAction::Fill {
@@ -239,7 +252,15 @@ impl Commands {
         out: &mpsc::Sender<Frame>,
     ) -> Result<Frame, ApiProblem> {
         let (root, action) = (FileRoot::open(directory, false).map_err(|it| problem(&it))?, FileAction::Read { path });
-        let job = CopyJob { root, path: path_of(&action), action, recipient: Recipient::Copy, home: None, ticket: None, _lock: None };
+        let job = CopyJob {
+            root,
+            path: path_of(&action),
+            action,
+            recipient: Recipient::Copy,
+            home: None,
+            ticket: None,
+            _lock: None,
+        };
         self.run_copy(job, inputs, out).await
     }
 

@@ -1,12 +1,12 @@
 //! Converts the end of a lease from the mesh's time to the system clock, by which the kernel closes a fence.
 
 use godwit_ledger::failover::Now;
-use godwit_oci::fence::{self, Deadline};
+use godwit_oci::fence::Deadline;
 use godwit_options::clock;
 use godwit_protocol::Time;
 
 pub(super) fn for_kernel(until: Now) -> Deadline {
-    let system = Now { wall: clock::system(), uptime: Time(fence::uptime_ms()) };
+    let system = Now { wall: clock::system(), uptime: Time(godwit_os::uptime_ms()) };
     convert(until, clock::offset_ms(), system)
 }
 

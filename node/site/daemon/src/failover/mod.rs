@@ -123,7 +123,7 @@ enum FenceJob {
 }
 
 fn clocks() -> Now {
-    Now { wall: now(), uptime: Time(fence::uptime_ms()) }
+    Now { wall: now(), uptime: Time(godwit_os::uptime_ms()) }
 }
 
 impl FailoverHost {

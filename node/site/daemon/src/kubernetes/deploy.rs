@@ -3,8 +3,8 @@
 use godwit_api::resolve::is_id_prefix;
 use godwit_api::view::{ConstraintsView, Deploy, OnSiteLoss, ProfileView, SiteView};
 use godwit_kube::template::{Placement, short_name};
-use godwit_kube::{Member, MobilePod, PodTemplate, Role};
-use godwit_options::{GroupOptions, MoveHooks, PodContainer, PodMember, PodOptions, Restart, build};
+use godwit_kube::{Member, MobilePod, PodTemplate};
+use godwit_options::{GroupOptions, MoveHooks, PodContainer, PodMember, PodOptions, Restart, Role, build};
 use godwit_protocol::bounded::Text;
 use godwit_protocol::constraints::Requirement;
 use godwit_protocol::container::{Kind, Mode};

@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 use godwit_api::operation::{Operation, Target};
 use godwit_api::view::{Problem, SpecView};
 use godwit_kube::template::short_name;
-use godwit_kube::{Error, MobilePod, OpenPorts, StandIn};
-use godwit_options::PodMember;
+use godwit_kube::{Error, MobilePod, StandIn};
+use godwit_options::{OpenPorts, PodMember};
 
 use super::status::event;
 use super::{ANSWER, Controller, REMINDING, repeat_after};

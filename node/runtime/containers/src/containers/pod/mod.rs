@@ -10,10 +10,10 @@ mod store;
 use std::time::Duration;
 
 use futures::future::{OptionFuture, join_all};
+use godwit_kube::Template;
 use godwit_kube::lifecycle::{ContainerLifecycle, Handler};
-use godwit_kube::{Role, Template};
-use godwit_options::RunOptions;
 use godwit_options::clock::now;
+use godwit_options::{Role, RunOptions};
 use godwit_os::deadline::scaled;
 use godwit_protocol::ContainerId;
 use request::PodEndpoint;

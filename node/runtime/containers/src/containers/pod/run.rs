@@ -2,7 +2,7 @@
 //!
 //! Invariant: knows nothing of disks, engines or clocks.
 
-use godwit_kube::Role;
+use godwit_options::Role;
 use godwit_protocol::Time;
 use serde::{Deserialize, Serialize};
 

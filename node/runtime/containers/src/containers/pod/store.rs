@@ -4,7 +4,7 @@ use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
-use godwit_kube::Role;
+use godwit_options::Role;
 use godwit_protocol::{ContainerId, Time};
 use parking_lot::Mutex;
 

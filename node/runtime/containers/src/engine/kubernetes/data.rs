@@ -11,10 +11,10 @@ use std::os::unix::fs::{DirBuilderExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
-use godwit_kube::data::{DataFile, DataMount, PodData};
 use godwit_kube::{MobilePod, PodPlan, Template};
 use godwit_oci::pod::{ProcessChanges, Ticket};
 use godwit_options::PodOptions;
+use godwit_options::pod_data::{DataFile, DataMount, PodData};
 
 use super::Kubernetes;
 use crate::blocking::on_thread;

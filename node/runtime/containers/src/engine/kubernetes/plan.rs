@@ -1,7 +1,7 @@
 //! Decides which Pod a container gets at this node, and whether a guest may have it.
 
-use godwit_kube::{MobilePod, PodName, PodPlan, PodTemplate, Resources, Role, Template};
-use godwit_options::{PodOptions, RunOptions, capability_bits, capability_names};
+use godwit_kube::{MobilePod, PodName, PodPlan, PodTemplate, Resources, Template};
+use godwit_options::{PodOptions, Role, RunOptions, capability_bits, capability_names};
 
 use super::Kubernetes;
 use super::data::without_data;

@@ -2,7 +2,7 @@
 //!
 //! The rule for TCP needs no conntrack entry, which a connection lacks after a move.
 
-use godwit_kube::OpenPorts;
+use godwit_options::OpenPorts;
 
 use crate::network::nft;
 use crate::{Deploy, ErrorKind};

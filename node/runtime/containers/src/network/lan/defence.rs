@@ -4,7 +4,7 @@ use std::io;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use godwit_oci::fence::uptime_ms;
+use godwit_os::uptime_ms;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 

@@ -18,9 +18,10 @@ use std::path::Path;
 use std::time::Duration;
 
 pub use defence::probe;
-use godwit_oci::fence::{limit_arp, uptime_ms};
+use godwit_oci::fence::limit_arp;
 use godwit_oci::lan::{Assignment, MARKERS};
 use godwit_options::NetworkOptions;
+use godwit_os::uptime_ms;
 use godwit_protocol::{Address, ContainerId};
 use rtnetlink::packet_route::route::RouteType;
 pub use segment::{AddressRange, Broadcasts, Segment};

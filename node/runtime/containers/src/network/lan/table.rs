@@ -8,8 +8,9 @@ use std::fs;
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
 
-use godwit_oci::fence::{self, Deadline, uptime_ms};
+use godwit_oci::fence::{self, Deadline};
 use godwit_oci::lan::{Assignment, MARKERS};
+use godwit_os::uptime_ms;
 use godwit_protocol::{Address, ContainerId};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};

@@ -12,7 +12,7 @@ use std::time::Duration;
 use godwit_api::error::{ApiProblem, Kind};
 use godwit_containers::containers::pod::{PodRun, PodRuns, RunStage, lifecycle_of};
 use godwit_containers::traits::LifecycleOps;
-use godwit_kube::Role;
+use godwit_options::Role;
 use godwit_options::clock::now;
 use godwit_protocol::{ContainerId, Millis, Time};
 pub(super) use member::MemberTask;

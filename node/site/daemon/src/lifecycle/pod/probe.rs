@@ -4,8 +4,8 @@ use std::future::pending;
 use std::time::Duration;
 
 use godwit_containers::containers::pod::{MemberRun, PodRun};
-use godwit_kube::Role;
 use godwit_kube::lifecycle::Probe;
+use godwit_options::Role;
 use godwit_protocol::Time;
 use tokio::time::{Instant, sleep, sleep_until};
 use tracing::warn;

@@ -1,7 +1,7 @@
 //! The state of a Pod as its site reports it, and its translation into Kubernetes' container statuses.
 
 use godwit_containers::containers::pod::{MemberRun, PodProgress, PodRun, RunExit, RunStage};
-use godwit_kube::Role;
+use godwit_options::Role;
 use godwit_protocol::{ContainerId, Millis, Time};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
