@@ -82,7 +82,7 @@ pub(super) struct SiteContext {
     /// The work that keeps each container awake beyond its `--sleep-after`.
     pub awake_because: Mutex<BTreeMap<ContainerId, String>>,
     /// The stand-ins that run with too much access or with old values, by uid and reason. Only the cluster's keeper knows them.
-    pub unenforced_policies: Mutex<BTreeMap<(String, &'static str), godwit_api::view::Problem>>,
+    pub outdated_pods: Mutex<BTreeMap<(String, &'static str), godwit_api::view::Problem>>,
     pub waiting_revisions: super::waiting_revisions::WaitingRevisions,
 }
 

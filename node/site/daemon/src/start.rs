@@ -152,7 +152,7 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
     let context = Arc::new_cyclic(|context| SiteContext {
         sleep_troubles: Default::default(),
         awake_because: Default::default(),
-        unenforced_policies: Default::default(),
+        outdated_pods: Default::default(),
         waiting_revisions: crate::waiting_revisions::WaitingRevisions::open(&config.data_dir),
         guest_images: crate::context::GuestImages::open(runtime.clone(), &config),
         connections: watch::Sender::default(),

@@ -51,7 +51,7 @@ impl Controller {
         warned.retain(|_, at| at.elapsed() < REMINDING);
         let mut pods = if self.leads() { self.cluster.stand_ins().await? } else { Vec::new() };
         pods.retain(|pod| pod.was_deployed() && !pod.has_ended());
-        let problems = &self.context.unenforced_policies;
+        let problems = &self.context.outdated_pods;
         problems.lock().retain(|(uid, _), _| pods.iter().any(|pod| pod.uid() == uid));
         for pod in pods {
             let object = self.cluster.mobile_pod(pod.namespace(), &short_name(pod.name())).await?;
@@ -96,7 +96,7 @@ impl Controller {
         finding: Finding,
         warned: &mut Warned,
     ) -> Result<(), Error> {
-        let (key, problems) = ((pod.uid().to_owned(), reason), &self.context.unenforced_policies);
+        let (key, problems) = ((pod.uid().to_owned(), reason), &self.context.outdated_pods);
         if let Some(problem) = finding.problem {
             let problem = format!("the Pod {}/{} {problem}", pod.namespace(), pod.name());
             problems.lock().insert(key.clone(), Problem { problem, remedy: Some(REPLACE.to_owned()) });

@@ -199,7 +199,7 @@ impl Snapshot {
         problems.extend(exited.into_iter().chain(unprotected));
         problems.extend(self.judge_ports(&parts.context.config.data_dir));
         problems.extend(parts.names.problem());
-        problems.extend(parts.context.unenforced_policies.lock().values().cloned());
+        problems.extend(parts.context.outdated_pods.lock().values().cloned());
         problems.extend(crate::lan::problems(&parts.context, state));
         let (twins, former_twins) = crate::identity::twins(&parts.context);
         problems.extend(twins);
