@@ -14,7 +14,6 @@ pub const LISTEN: Millis = Millis(15_000);
 
 /// The reason why only the ledger can say whether a container may run at a site.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum Doubt {
     /// The site's ledger does not name it as the owner.
     #[error("it is not this site's in the last block that this site has")]

@@ -17,7 +17,6 @@ use crate::state::{Phase, State};
 
 /// The history of one container.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-#[non_exhaustive]
 pub struct Custody {
     /// The container's id.
     pub container: ContainerId,
@@ -37,7 +36,6 @@ pub struct Custody {
 
 /// The time for which a site had one role under one operator.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-#[non_exhaustive]
 pub struct Period {
     /// The site.
     pub site: SiteId,
@@ -56,7 +54,6 @@ pub struct Period {
 /// The reason why a site had a container's memory or files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum CustodyRole {
     /// It had won an offer, so that the source served it.
     Winner,
@@ -70,7 +67,6 @@ pub enum CustodyRole {
 
 /// A block at which a period begins or ends.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-#[non_exhaustive]
 pub struct Boundary {
     /// The block's height.
     pub height: u64,
@@ -82,7 +78,6 @@ pub struct Boundary {
 
 /// A record that `godwit prove` can prove.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-#[non_exhaustive]
 pub struct CitedRecord {
     /// Its id.
     pub record: RecordId,

@@ -56,7 +56,6 @@ struct Pending {
 
 /// A pending change that the ledger would have refused.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Conflict {
     /// The container.
     pub container: ContainerId,

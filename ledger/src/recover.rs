@@ -24,7 +24,6 @@ const ROUND: u32 = u32::MAX;
 
 /// The recoveries that a site, a vehicle or an auditor follows.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Accepted {
     /// The hashes of their blocks, or the ids of their plans.
     pub hashes: BTreeSet<Hash>,
@@ -64,7 +63,6 @@ impl Accepted {
 /// The block of a recovery, where the former validators' ledger ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize, thiserror::Error)]
 #[error("block {height} is a recovery, which no quorum vouches for; its hash is {block}")]
-#[non_exhaustive]
 pub struct Break {
     /// Its height.
     pub height: Height,

@@ -376,7 +376,6 @@ pub enum Refusal {
 
 /// The reason why a volume cannot be mounted or changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum VolumeObstacle {
     #[error("is used by the container {0}")]
     UsedBy(ContainerId),

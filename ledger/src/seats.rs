@@ -12,7 +12,6 @@ use crate::state::State;
 
 /// What a validator has seen of a member, which may be itself.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Sighting {
     /// It is connected, and was heard lately.
     pub is_connected: bool,

@@ -87,7 +87,6 @@ pub struct SiteIdentity {
 /// The constraint that excludes a site.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum Exclusion {
     /// The container is pinned to another site.
     #[error("the container is pinned (`--pin`)")]

@@ -119,7 +119,6 @@ pub enum Verification {
 
 /// A site's reason to refuse another operator's container, or its memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum Unwelcome {
     /// No agreement gives the container's operator a budget.
     #[error("its operator has not run `godwit hosting allow` for the container's operator")]
@@ -142,7 +141,6 @@ pub enum Unwelcome {
 
 /// A site's settings and its operator's agreements. The default takes everything from everyone, unverified.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Hosting {
     /// The site's operator, by [`Self::operator_of`].
     pub operator: Option<OperatorId>,

@@ -66,7 +66,6 @@ pub fn salt_of(id: &[u8]) -> u64 {
 
 /// The attribute that makes an announcement a site's summary for the whole mesh.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Summary {
     /// Its capacity, without CPU features.
     pub capacity: Capacity,
@@ -98,7 +97,6 @@ impl Tag for PresentAddresses {
 
 /// A site's message to a neighbour.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct News {
     /// The sender's capacity, if that is new.
     pub capacity: Option<Signed<Capacity>>,

@@ -48,7 +48,6 @@ impl Tag for Candidacy {
 
 /// Whether a site wants a validator's seat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum Willingness {
     /// It takes a seat.
     Willing,

@@ -108,7 +108,6 @@ pub enum Copied {
 
 /// The reason why a standby's copy does not count, by that site's report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum StandbyDoubt {
     /// It has reported no copy of its term.
     Unreported,

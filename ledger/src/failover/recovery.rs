@@ -26,7 +26,6 @@ const RETURN_GRACE: u64 = 3;
 
 /// A request to bring a container up from one of this site's copies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct RecoveryOrder {
     /// The container.
     pub container: ContainerId,

@@ -17,7 +17,6 @@ use crate::state::State;
 
 /// A member's health, as one site knows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Condition {
     /// It answers requests.
     Healthy,
@@ -31,7 +30,6 @@ pub enum Condition {
 
 /// The reason why a fleet cannot spare a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Shortage {
     /// Other replicas serve, but too many are out of service.
     Parallelism,

@@ -41,7 +41,6 @@ pub(crate) const REPORT_LIFE: Millis = Millis(20_000);
 
 /// A fleet in the state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Fleet {
     /// Its id.
     pub id: FleetId,
@@ -72,7 +71,6 @@ pub struct Fleet {
 
 /// One revision of a fleet.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct FleetRevision {
     /// Its number, from 1.
     pub number: u32,
@@ -92,7 +90,6 @@ pub struct FleetRevision {
 
 /// A container's place in its fleet.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct FleetMember {
     /// Its slot.
     pub slot: Slot,
@@ -102,7 +99,6 @@ pub struct FleetMember {
 
 /// The address of a former member. The next member of its slot gets it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct SpareAddress {
     /// The address.
     pub address: Address,

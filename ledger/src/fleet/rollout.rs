@@ -16,7 +16,6 @@ const LATE: Millis = Millis(600_000);
 
 /// A fleet's way to one revision.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Rollout {
     /// The revision.
     pub target: u32,
@@ -36,7 +35,6 @@ pub struct Rollout {
 
 /// A failed trial.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Failure {
     /// The revision.
     pub revision: u32,
@@ -52,7 +50,6 @@ pub struct Failure {
 
 /// A site's right to fill or update a slot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Turn {
     /// The site that has claimed it.
     pub site: SiteId,

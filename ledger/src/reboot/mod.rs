@@ -20,7 +20,6 @@ pub use duty::{Action, Duty, Machine, duty, missing_quorum, pauses_ledger};
 
 /// An operator's present or last round of reboots.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Round {
     /// Its sites, each once, in the order of their turns.
     pub reboots: Vec<Reboot>,
@@ -32,7 +31,6 @@ pub struct Round {
 
 /// One site's place in a round.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Reboot {
     /// The site.
     pub site: SiteId,

@@ -26,7 +26,6 @@ pub(super) struct Pledge {
 
 /// A recovery that a replica has seen, and does not follow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Unfollowed {
     /// Its site has not accepted it.
     Unaccepted(Break),

@@ -20,7 +20,6 @@ use crate::block::Height;
 
 /// One revision in a container's history.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct StoredRevision {
     /// Its number.
     pub number: u32,

@@ -14,7 +14,6 @@ use crate::block::Height;
 
 /// The state that rules 3 adds to a container that is or was protected.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Succession {
     /// The term of the last standby whose complete copy an owner has confirmed.
     pub confirmed: Option<Height>,
@@ -36,7 +35,6 @@ pub struct Succession {
 
 /// A site with one copy of a container.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Holder {
     /// The site.
     pub site: SiteId,
@@ -61,7 +59,6 @@ pub enum Tried {
 
 /// A recovery that its owner has not completed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct OpenRecovery {
     /// The [`Holder::term`] of the owner's copy that is to be brought up.
     pub term: Option<Height>,
@@ -75,7 +72,6 @@ pub struct OpenRecovery {
 
 /// A restart without memory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct MemoryLoss {
     /// The record by which the site got the container.
     pub record: RecordId,

@@ -41,7 +41,6 @@ pub(crate) struct VolumeTables {
 
 /// A volume that a site keeps without a container.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct KeptVolume {
     /// Its name and site.
     pub entry: VolumeEntry,

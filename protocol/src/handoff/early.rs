@@ -28,7 +28,6 @@ pub const EARLY_RULES: u16 = 5;
 
 /// The consent to an early handoff, on an `Offer` and a `Ready`. The ledger updates the offer's value at each attempt's first `Ready`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum Early {
     /// The source consents.
     Offered,
@@ -67,7 +66,6 @@ pub struct EarlyMessage {
 /// The content of an [`EarlyMessage`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum Signal {
     /// Source to target, during the dump. Only the target or a reclaim can undo a `Yield`, so a silent target gets none.
     Ping,

@@ -9,7 +9,6 @@ use crate::attributes::Tag;
 
 /// Marks the offer of a container that moves as files: it is stopped, stateless, or to be restarted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct FileMove {
     /// No member of its group runs, and none is started at the target.
     pub is_stopped: bool,

@@ -8,7 +8,6 @@ use crate::record::bid::Reason;
 
 /// What a machine lacks. Each text is a predicate, whose subject is the site.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum Misfit {
     #[error("has another architecture")]
     Architecture,

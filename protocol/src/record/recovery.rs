@@ -37,7 +37,6 @@ pub struct PassOn {
 /// The failure that a [`PassOn`] reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum PassCause {
     /// The owner's copy cannot be resumed with its memory, or a reboot has ended its processes.
     NoMemory,
@@ -63,7 +62,6 @@ pub struct Recovered {
 /// The way in which a container came up.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum RecoveryOutcome {
     /// With its memory.
     Resumed,

@@ -35,7 +35,6 @@ impl Tag for WithoutPostCopy {
 
 /// The times at which the phases of a drain begin.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct DrainSchedule {
     /// The first offer is made.
     pub moves: Time,

@@ -21,7 +21,6 @@ pub(super) const UNIT: u64 = 1_000;
 
 /// The numbers of a container's kernel objects, on which its dump and restore depend.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Footprint {
     /// Its processes.
     pub processes: u32,

@@ -21,7 +21,6 @@ const LIMIT_MIN: Bytes = Bytes(125_000);
 
 /// The attribute of a bid that names the rate from the source with which its bidder has predicted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct LinkRate {
     /// Bytes a second.
     pub rate: Bytes,

@@ -33,7 +33,6 @@ const CONTAINERS_PER_SITE: usize = 2;
 
 /// What a mesh's sites receive.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
-#[non_exhaustive]
 pub struct Traffic {
     /// The mean of the sites that do not vote.
     pub member: Received,
@@ -47,7 +46,6 @@ pub struct Traffic {
 
 /// What one site receives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
-#[non_exhaustive]
 pub struct Received {
     /// Messages per minute.
     pub messages_per_minute: u64,

@@ -4,7 +4,6 @@ use std::path::PathBuf;
 
 /// What a fresh start of the container has at this site.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct Fresh {
     /// The bounding set of capabilities.
     pub capabilities: u64,
@@ -28,7 +27,6 @@ pub struct Fresh {
 
 /// A mount of a fresh container.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct FreshMount {
     /// The mount point in the container.
     pub point: Vec<u8>,

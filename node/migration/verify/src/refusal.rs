@@ -2,7 +2,6 @@
 
 /// A rule of the verifier.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub enum Rule {
     /// The container has no capability with which its checkpoint could be anything.
     Privileges,

@@ -29,7 +29,6 @@ const TIME_MAX: u64 = 1 << 48;
 
 /// A member's system clock.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub struct ClockAnswer {
     /// The time that it showed at some moment of the round trip.
     pub time: Time,

@@ -65,7 +65,6 @@ pub enum TwinOutcome {
 
 /// A member whose key this site has heard from two running instances.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct TwinReport {
     /// The member.
     pub site: SiteId,

@@ -274,7 +274,6 @@ pub trait MigrationOps: StateOps + ImageOps {
 
 /// The place at which a container has exited.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum ExitOrigin {
     #[default]
     Here,
@@ -286,7 +285,6 @@ pub enum ExitOrigin {
 
 /// The circumstances of a container's exit.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct ExitDetails {
     pub origin: ExitOrigin,
     /// Whether the engine has seen the kernel kill one of its processes for lack of memory, since its last start.
@@ -301,7 +299,6 @@ pub struct ExitDetails {
 
 /// The steps of a handoff in which the members of a group wait for each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum GroupStep {
     Describe,
     Prepare,
@@ -313,7 +310,6 @@ pub enum GroupStep {
 
 /// A member with the directory and the socket that the same step of a single container takes.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct MemberPaths {
     pub container: ContainerId,
     pub dir: PathBuf,

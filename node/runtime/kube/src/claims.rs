@@ -37,7 +37,6 @@ const NEW: &str = "new";
 
 /// The whereabouts of a claim's data.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct VolumeRecord {
     /// The named volume of the mesh that has the data; none before the first use.
     pub copy: Option<String>,

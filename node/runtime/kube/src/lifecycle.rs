@@ -15,7 +15,6 @@ const GRACE_S: i64 = 30;
 
 /// The probes and hooks of one container.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ContainerLifecycle {
     /// Holds back the other probes until it passes.
     pub startup: Option<Probe>,
@@ -33,7 +32,6 @@ pub struct ContainerLifecycle {
 
 /// A probe, with Kubernetes' defaults.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Probe {
     /// The test.
     pub handler: Handler,

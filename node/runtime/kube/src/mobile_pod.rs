@@ -40,7 +40,6 @@ pub struct MobilePod {
 /// The commands that run around each checkpoint of a Pod's memory. Each is a line for the shell, or a JSON list.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[non_exhaustive]
 pub struct HooksSpec {
     /// Runs before the freeze.
     pub before_move: Option<String>,
@@ -55,7 +54,6 @@ pub struct HooksSpec {
 /// The constraints and the network in the `spec` of a [`MobilePod`].
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[non_exhaustive]
 pub struct SharingSpec {
     /// The sites that may have it, in the form of a site's API.
     pub constraints: serde_json::Map<String, Value>,

@@ -20,7 +20,6 @@ pub enum MountSource {
 
 /// A mount of a volume that travels.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct SiteMount {
     /// The volume's name in the template.
     pub volume: String,

@@ -62,7 +62,6 @@ pub struct Ticket {
 /// The further changes that a ticket makes to its container.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct TicketOptions {
     /// The most processes and threads of the container, for which a Pod has no field.
     pub pids_limit: Option<u32>,

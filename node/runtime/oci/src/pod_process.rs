@@ -8,7 +8,6 @@ use serde_json::Value;
 
 /// The changes to the `process` of a bundle.
 #[derive(Clone, Default, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct ProcessChanges {
     /// Variables that replace the image's and the kubelet's of the same name.
     pub env: BTreeMap<String, String>,

@@ -16,7 +16,6 @@ const EVERY_MIN: Millis = Millis(10_000);
 /// The backups that a container's site takes by itself, each of the container's whole group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, default)]
-#[non_exhaustive]
 pub struct BackupSchedule {
     /// The store's name. If it is empty, the site fills in that of its only store.
     pub store: String,

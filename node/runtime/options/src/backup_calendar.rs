@@ -27,7 +27,6 @@ const FIRST: Millis = Millis(60_000);
 /// The time of day of a container's backups, and the older backups that stay.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, default)]
-#[non_exhaustive]
 pub struct BackupCalendar {
     /// The time of day, and then a time zone unless that is UTC. Days, weeks and months are those of this zone.
     #[schema(example = "02:30 Europe/Berlin")]

@@ -8,7 +8,6 @@ use utoipa::ToSchema;
 /// The processor and the kernel that a container's programs are shown.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema, ValueEnum)]
 #[serde(rename_all = "lowercase")]
-#[non_exhaustive]
 pub enum BaselineChoice {
     /// SSE4.2 and Linux 6.1: nearly every x86-64 machine
     #[serde(rename = "x86-64-v2")]

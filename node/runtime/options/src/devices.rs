@@ -12,7 +12,6 @@ use super::{HostAccess, is_name};
 /// The part of each of its devices that a container reserves. It guides placement, and limits nothing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, default)]
-#[non_exhaustive]
 pub struct DeviceShare {
     /// Of the device's time, in thousandths.
     pub share_m: u16,
@@ -23,7 +22,6 @@ pub struct DeviceShare {
 /// The commands that run in a container around each checkpoint of its memory.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, default)]
-#[non_exhaustive]
 pub struct MoveHooks {
     /// Runs before the freeze. Its failure cancels the move or checkpoint.
     pub before_move: Vec<String>,

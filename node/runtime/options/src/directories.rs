@@ -11,7 +11,6 @@ pub const DIRECTORY_RULES: u16 = 5;
 /// A read-only directory that travels with its container.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct ConfigDirectory {
     /// Its path in the container.
     pub path: String,

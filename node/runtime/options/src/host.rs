@@ -21,7 +21,6 @@ pub const DOCKER_API_RULES: u16 = 5;
 /// A container's access to its host.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, default)]
-#[non_exhaustive]
 pub struct HostAccess {
     /// Directories, files and sockets of the host.
     pub binds: Vec<HostBind>,
@@ -94,7 +93,6 @@ pub struct HostFields<'a> {
 /// A bind mount of a path of the container's site.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct HostBind {
     /// The absolute path on the host.
     pub source: String,
@@ -114,7 +112,6 @@ pub struct HostBind {
 /// A device of the container's site, or a directory of devices.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct HostDevice {
     /// The absolute path on the host.
     pub source: String,
@@ -143,7 +140,6 @@ pub enum HostNamespace {
 /// A protection that engines apply by default.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
-#[non_exhaustive]
 pub enum SecurityLayer {
     /// The filter of system calls.
     Seccomp,

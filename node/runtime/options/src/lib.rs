@@ -169,7 +169,6 @@ pub struct RunOptions {
 /// A container's place in a group: containers that run at one site, move together, and share the volumes that they name alike.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct GroupOptions {
     /// The group's name, which is unique within its tenant.
     pub name: String,

@@ -19,7 +19,6 @@ const STORED_MAX: usize = 1280;
 /// A container's place on a named network.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, default)]
-#[non_exhaustive]
 pub struct NetworkAttachment {
     /// Whether the network has no route out of the mesh; if null, as its other containers say.
     pub internal: Option<bool>,

@@ -29,7 +29,6 @@ const ENTRIES_MAX: usize = 256;
 /// The options of a container's network.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, default)]
-#[non_exhaustive]
 pub struct NetworkOptions {
     /// The site's only addresses at which a published port answers, by host port, such as `8080/tcp`.
     #[schema(value_type = BTreeMap<String, Vec<String>>)]
@@ -72,7 +71,6 @@ pub struct NetworkOptions {
 /// A port to publish at any free host port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct AnyPort {
     /// The port in the container.
     pub container: u16,

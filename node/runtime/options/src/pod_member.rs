@@ -20,7 +20,6 @@ pub const SENSITIVE: [&str; 6] =
 /// One container of a Pod. It may come from any site, so each site checks it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, default)]
-#[non_exhaustive]
 pub struct PodMember {
     /// Its name in the Pod template.
     pub container: String,
@@ -53,7 +52,6 @@ pub struct PodMember {
 /// The names and the role of a Pod's container.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct PodContainer {
     /// Its name in the Pod template.
     pub name: String,

@@ -24,7 +24,6 @@ const PATH_MAX: usize = 4096;
 /// The volumes that travel with a Pod's container.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, default)]
-#[non_exhaustive]
 pub struct PodVolumes {
     /// Its mounts of `emptyDir` volumes and claims.
     pub mounts: Vec<PodMount>,
@@ -39,7 +38,6 @@ pub struct PodVolumes {
 /// A mount of an `emptyDir` or a claim.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, default)]
-#[non_exhaustive]
 pub struct PodMount {
     /// The name of the `emptyDir`, or of the claim.
     pub source: String,

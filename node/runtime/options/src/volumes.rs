@@ -19,7 +19,6 @@ pub(super) const UNFILLED: &str = "/dev/volumes/";
 /// A mount of one of the container's named volumes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct VolumeMount {
     /// The volume's name.
     pub volume: String,

@@ -23,7 +23,6 @@ pub use example_file::example;
 use godwit_api::view::{ConstraintsView, Registration};
 use godwit_containers::config::{EngineKind, KubernetesSettings};
 use godwit_net::ReachSettings;
-use godwit_options::build;
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::constraints::{Label, MAX_LABELS};
 use godwit_protocol::handoff::Timeouts;
@@ -285,12 +284,12 @@ impl Config {
                 milliwatts_per_core: layers.get("milliwatts_per_core", parse::integer(0, 1_000_000))?,
             },
             labels: layers.get("labels", parse::labels)?,
-            default_constraints: build!(ConstraintsView {
+            default_constraints: ConstraintsView {
                 pin: None,
                 sites: layers.get("default_sites", parse::site_names)?,
                 operators: layers.get("default_operators", parse::operators_or_own)?,
                 require: layers.get("default_require", parse::requirements)?,
-            }),
+            },
             hooks: Hooks {
                 sleep: layers.get("sleep_hook", parse::optional_path)?,
                 wake: layers.get("wake_hook", parse::optional_path)?,

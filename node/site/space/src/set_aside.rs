@@ -14,7 +14,6 @@ use godwit_config::storage::json;
 use godwit_config::storage::layout::SET_ASIDE_BOOK;
 use godwit_containers::copy::scratch;
 use godwit_containers::tree_move::sync_name;
-use godwit_options::build;
 use godwit_os::file::WriteOptions;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -97,7 +96,7 @@ impl SetAside {
         let record = self.book.lock().removed.clone();
         let shown = record.into_iter().filter(|(_, owner)| visible(owner.as_ref()));
         let removed: Vec<_> = shown.map(|(removal, _)| removal).collect();
-        build!(SetAsideList { site_name, items, removed })
+        SetAsideList { site_name, items, removed, ..Default::default() }
     }
 
     /// The directory of an item, which stays until the hold is dropped. `is_root` is for the root of the site's machine.
@@ -167,14 +166,15 @@ impl SetAside {
     fn describe(&self, item: &Item, owner: Option<&Owner>) -> SetAsideItem {
         let mut contents = item.contents();
         contents.truncate(CONTENTS_MAX);
-        build!(SetAsideItem {
+        SetAsideItem {
             id: item.id.clone(),
             kind: item.kind,
             tenant: owner.and_then(|owner| owner.home.tenant.as_ref()).map(ToString::to_string),
             size_bytes: self.size(item),
             set_aside_ms: item.modified_ms,
             contents,
-        })
+            ..Default::default()
+        }
     }
 
     /// Removes an item, and records that.
@@ -184,13 +184,13 @@ impl SetAside {
                 .remedy("check the disk of the site's data directory")
         };
         let (owner, nameless) = (item.owner(), scratch::beside(&item.path));
-        let removal = build!(RemovedSetAside {
+        let removal = RemovedSetAside {
             id: item.id.clone(),
             size_bytes: self.size(item),
             set_aside_ms: item.modified_ms,
             removed_ms: godwit_options::clock::now().0,
             user: Some(user),
-        });
+        };
         {
             let mut book = self.book.lock();
             let entry = book.entries.get(&item.id).filter(|entry| entry.changed == item.changed);

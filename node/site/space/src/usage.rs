@@ -13,7 +13,6 @@ use godwit_config::storage::layout::{
 use godwit_config::storage::rebuild::ASIDE;
 use godwit_containers::containers::{ContainerFiles, EVICTED};
 use godwit_containers::disk::{free_bytes, total_bytes};
-use godwit_options::build;
 use godwit_os::disk::measure_tree;
 
 use crate::SetAside;
@@ -105,7 +104,7 @@ pub(crate) fn size_of(path: &Path) -> u64 {
 /// The size and the free space of the file system that has a path.
 #[must_use]
 pub fn space_of(path: &Path) -> Option<DiskSpace> {
-    Some(build!(DiskSpace { size_bytes: total_bytes(path)?, free_bytes: free_bytes(path).ok()? }))
+    Some(DiskSpace { size_bytes: total_bytes(path)?, free_bytes: free_bytes(path).ok()? })
 }
 
 #[cfg(test)]

@@ -3,7 +3,6 @@
 use clap::{Args, Subcommand};
 use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::view::{ImageOrigin, PruneImages, RemoveImage, SiteImages, StoredImage, StoredImageList};
-use godwit_options::build;
 use godwit_project::client::ApiClient;
 use godwit_project::terminal::error::{ApiError, CliError};
 use godwit_project::terminal::output::Out;
@@ -78,11 +77,11 @@ pub async fn run(api: &ApiClient, command: ImageCommand, out: Out) -> Result<(),
         ImageCommand::Rm { images, at: AtSites { site, all_sites }, dry_run } => {
             let requests = images
                 .into_iter()
-                .map(|image| (image.clone(), build!(RemoveImage { image, site: site.clone(), all_sites, dry_run })));
+                .map(|image| (image.clone(), RemoveImage { image, site: site.clone(), all_sites, dry_run }));
             remove(api, "remove", requests.collect(), dry_run, out).await
         }
         ImageCommand::Prune { at: AtSites { site, all_sites }, uploads, dry_run } => {
-            let request = ("prune".to_owned(), build!(PruneImages { site, all_sites, dry_run, uploads }));
+            let request = ("prune".to_owned(), PruneImages { site, all_sites, dry_run, uploads });
             remove(api, "prune", vec![request], dry_run, out).await
         }
     }

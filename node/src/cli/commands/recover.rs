@@ -2,7 +2,6 @@
 
 use clap::Args;
 use godwit_api::view::{AcceptRecovery, Recover, RecoveryView};
-use godwit_options::build;
 use godwit_project::client::ApiClient;
 use godwit_project::terminal::error::CliError;
 use godwit_project::terminal::input;
@@ -51,9 +50,8 @@ pub async fn recover(api: &ApiClient, args: RecoverArgs, out: Out) -> Result<(),
     }
     let run = async |dry_run| {
         let bar = out.progress("ask the surviving sites");
-        let view = api
-            .post::<_, RecoveryView>(&["v1", "recovery"], &build!(Recover { lost: args.lost.clone(), dry_run }))
-            .await;
+        let view =
+            api.post::<_, RecoveryView>(&["v1", "recovery"], &Recover { lost: args.lost.clone(), dry_run }).await;
         bar.finish_and_clear();
         view
     };

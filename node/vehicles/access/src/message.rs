@@ -77,7 +77,6 @@ pub struct ContainerNotices {
 
 /// A site's statement about one container, without a proof.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Notice {
     /// The container.
     pub container: ContainerId,

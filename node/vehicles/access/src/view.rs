@@ -56,7 +56,6 @@ pub(crate) const QUERY_MAX: usize = 4096;
 
 /// The facts from which a site chooses the sites of a view.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Query {
     /// The site at which the client is attached.
     pub serving: Option<SiteId>,

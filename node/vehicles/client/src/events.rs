@@ -15,7 +15,6 @@ use crate::status::{self, Container, Status};
 
 /// A change that a program in the vehicle may want to act on.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Event {
     /// The kind of change.
     pub event: Kind,
@@ -32,7 +31,6 @@ pub struct Event {
 /// The kinds of [`Event`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum Kind {
     /// A site serves the client.
     Attached,

@@ -46,7 +46,6 @@ pub struct Status {
 
 /// A recovery that the client has not accepted. Its text says what to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct WaitingRecovery {
     /// The height of its block.
     pub height: u64,

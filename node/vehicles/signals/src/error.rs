@@ -4,7 +4,6 @@ use std::io;
 
 /// A source cannot be read.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum Error {
     /// A text names no source.
     #[error(
@@ -48,7 +47,6 @@ pub enum Error {
     },
     /// A malformed line of a trace is left out, and the others are read.
     #[error("line {line} of the trace is skipped: {reason}")]
-    #[non_exhaustive]
     Skipped {
         /// Its number, from 1.
         line: u64,

@@ -26,7 +26,6 @@ pub enum ImageAction {
 
 /// The sites whose images a request means.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub enum ImageSites {
     /// The site with this name or id prefix, or else the caller's.
     One(Option<String>),

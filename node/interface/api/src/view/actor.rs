@@ -7,7 +7,6 @@ use utoipa::ToSchema;
 
 /// Who caused a record, as a site states it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct ActorView {
     /// The user's name or its keyed hash, `(socket)`, `(token file)`, or a Kubernetes object.
     pub user: String,

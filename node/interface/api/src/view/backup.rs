@@ -10,7 +10,6 @@ use utoipa::ToSchema;
 /// A restic repository, with the secrets that open it.
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct BackupStore {
     /// The name by which commands and schedules refer to it.
     pub name: String,
@@ -59,7 +58,6 @@ pub struct BackupStoreView {
 /// A request for a backup.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, default)]
-#[non_exhaustive]
 pub struct CreateBackup {
     /// The store's name; that of the container's schedule, or the only one, if absent.
     pub store: Option<String>,
@@ -154,7 +152,6 @@ pub struct CreatedBackup {
 /// A request to restore a backup.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, default)]
-#[non_exhaustive]
 pub struct RestoreBackup {
     /// A backup's id, or a container's name for its newest backup.
     pub backup: String,

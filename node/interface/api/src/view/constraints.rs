@@ -12,7 +12,6 @@ use utoipa::ToSchema;
 /// In a request, an absent field keeps the site's default or the container's present value, and the list `["any"]` lifts it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
-#[non_exhaustive]
 pub struct ConstraintsView {
     /// Whether the container stays at its site.
     #[serde(skip_serializing_if = "Option::is_none")]

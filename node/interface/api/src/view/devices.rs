@@ -9,7 +9,6 @@ use utoipa::ToSchema;
 
 /// A GPU or another CDI device of a site.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct DeviceView {
     /// Its CDI kind, such as `nvidia.com/gpu`.
     pub kind: String,
@@ -49,7 +48,6 @@ impl From<&Device> for DeviceView {
 
 /// The devices that a container needs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct DeviceNeedsView {
     /// The number of each CDI kind; 0 stands for all of a site's.
     pub kinds: BTreeMap<String, u16>,

@@ -7,7 +7,6 @@ use utoipa::ToSchema;
 
 /// A site's disk use.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct DiskView {
     /// The site's name.
     pub site_name: String,
@@ -25,7 +24,6 @@ pub struct DiskView {
 
 /// The room on a file system.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct DiskSpace {
     /// Its size.
     pub size_bytes: u64,
@@ -35,7 +33,6 @@ pub struct DiskSpace {
 
 /// The set-aside data at a site that the caller may reach.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct SetAsideList {
     /// The site's name.
     pub site_name: String,
@@ -49,7 +46,6 @@ pub struct SetAsideList {
 
 /// Files that a site no longer uses, and that may be the only copy.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct SetAsideItem {
     /// Its name at the site.
     pub id: String,
@@ -70,7 +66,6 @@ pub struct SetAsideItem {
 /// The reason for which data was set aside.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum SetAsideKind {
     /// The last files of a container that continues from another copy, or whose site was given up.
     #[default]
@@ -95,7 +90,6 @@ impl SetAsideKind {
 
 /// The record of set-aside data that is gone.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct RemovedSetAside {
     /// The item's name.
     pub id: String,

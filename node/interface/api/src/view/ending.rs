@@ -117,7 +117,6 @@ pub struct ProblemView {
 /// The urgency of a problem.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum ProblemSeverity {
     /// Something does not work now.
     Error,

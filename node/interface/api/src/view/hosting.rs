@@ -8,7 +8,6 @@ use utoipa::ToSchema;
 /// A number of containers with the sums of their limits, or a bound on those.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct BudgetView {
     /// Running, stopped and sleeping containers, and those with a standby at the site.
     pub containers: u32,
@@ -32,7 +31,6 @@ impl From<Budget> for BudgetView {
 /// A change of this operator's side of an agreement. An absent field keeps its value.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct HostingChange {
     /// The other operator: its public key, a unique prefix of at least 12 digits, or the name of one of its sites.
     pub operator: String,
@@ -64,7 +62,6 @@ impl HostingChange {
 
 /// One operator's side of an agreement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct AgreementView {
     /// What the other's containers may have at each of its sites; absent if they may not run there.
     pub budget: Option<BudgetView>,
@@ -76,7 +73,6 @@ pub struct AgreementView {
 
 /// Another operator.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct PartnerView {
     /// Its public key.
     #[schema(value_type = String)]
@@ -106,7 +102,6 @@ impl PartnerView {
 
 /// The other operators of the mesh, and the agreements with them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct HostingView {
     /// The public key of this site's operator.
     #[schema(value_type = Option<String>)]

@@ -7,7 +7,6 @@ use utoipa::ToSchema;
 /// How a container can get to a site.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum PassageVerdict {
     /// It is at that site.
     Here,

@@ -7,7 +7,6 @@ use utoipa::ToSchema;
 /// A request to continue the ledger without some validators.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
-#[non_exhaustive]
 pub struct Recover {
     /// The validators that are lost for good, by name, id or unique id prefix. Their keys are banned.
     pub lost: Vec<String>,
@@ -18,7 +17,6 @@ pub struct Recover {
 /// The acceptance of a recovery by a site's root.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct AcceptRecovery {
     /// The id of its plan, or the hash of its block.
     #[schema(value_type = String)]

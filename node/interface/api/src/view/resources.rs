@@ -8,7 +8,6 @@ use utoipa::ToSchema;
 /// The resources that sites count for a container in place of its limits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, default)]
-#[non_exhaustive]
 pub struct ReservationView {
     /// CPU time, in thousandths of a core; the limit if absent. With 0 the measured use counts.
     #[schema(value_type = Option<u32>)]

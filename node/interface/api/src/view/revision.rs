@@ -10,7 +10,6 @@ use super::{Deploy, Port};
 /// A request for a container's next revision. Its name, tenant, site, clients, constraints and protection stay.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, default)]
-#[non_exhaustive]
 #[allow(clippy::struct_excessive_bools)] // They are independent flags.
 pub struct Revise {
     /// The whole new deployment; the present one if absent. The other fields change it further.
@@ -55,7 +54,6 @@ pub struct Revise {
 /// A request to return to an earlier revision.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, default)]
-#[non_exhaustive]
 pub struct Rollback {
     /// Its number; the revision before the present one if absent.
     pub to: Option<u32>,

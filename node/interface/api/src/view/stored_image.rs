@@ -6,7 +6,6 @@ use utoipa::ToSchema;
 
 /// The images that sites store, or have removed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct StoredImageList {
     /// The sites that answered, by name.
     pub sites: Vec<SiteImages>,
@@ -130,7 +129,6 @@ impl std::fmt::Display for ImageNeed {
 /// A request to remove an image.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct RemoveImage {
     /// The image's name or reference, or at least four digits of its id.
     pub image: String,
@@ -147,7 +145,6 @@ pub struct RemoveImage {
 /// A request to remove the images that Godwit brought and that nothing needs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
-#[non_exhaustive]
 pub struct PruneImages {
     /// The site's name or id prefix; this site if absent.
     pub site: Option<String>,

@@ -1,6 +1,6 @@
 //! Reads a service's GPUs and other CDI devices, and its hooks for moves.
 
-use godwit_options::{HostAccess, MoveHooks, build};
+use godwit_options::{HostAccess, MoveHooks};
 use godwit_protocol::device::GPU;
 use serde_json::Value;
 
@@ -19,7 +19,7 @@ pub(super) fn read_own(host: &mut HostAccess, own: &mut Keys<'_>) {
         Some(_) => MoveHooks::words(&own.text(key).unwrap_or_default()),
         None => own.texts(key),
     });
-    host.hooks = build!(MoveHooks { before_move, after_move, timeout_ms: own.parse("hook_timeout", input::duration) });
+    host.hooks = MoveHooks { before_move, after_move, timeout_ms: own.parse("hook_timeout", input::duration) };
 }
 
 /// Reads `gpus`, and the `devices` of the service's reservations.

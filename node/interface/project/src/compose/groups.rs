@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use godwit_api::lasting::NO_PROTECTION;
 use godwit_api::view::{ConstraintsView, Deploy, OnSiteLoss};
-use godwit_options::{GroupOptions, build, is_name};
+use godwit_options::{GroupOptions, is_name};
 use godwit_protocol::container::Kind;
 use godwit_protocol::group::MAX_GROUP_MEMBERS;
 
@@ -29,7 +29,7 @@ pub(super) fn read(service: &mut Service, keys: &mut Keys<'_>) {
         );
     }
     if network.is_some() || ipc.is_some() {
-        service.deploy.options.group = Some(build!(GroupOptions { ipc, ..GroupOptions::new(String::new(), network) }));
+        service.deploy.options.group = Some(GroupOptions { ipc, ..GroupOptions::new(String::new(), network) });
     }
 }
 
@@ -120,7 +120,7 @@ fn unify(name: &str, members: &mut [&mut Service], findings: &Findings) {
     // The first member chooses the site, which the constraints of the others must allow.
     let all = members.iter().fold(ConstraintsView::default(), |all, member| all.or(member.deploy.constraints.clone()));
     for Deploy { constraints, .. } in members.iter_mut().map(|member| &mut member.deploy) {
-        *constraints = constraints.clone().or(build!(ConstraintsView { pin: None, ..all.clone() }));
+        *constraints = constraints.clone().or(ConstraintsView { pin: None, ..all.clone() });
     }
     let is_pinned = |deploy: &Deploy| deploy.constraints.pin == Some(true) || !deploy.options.pin_reasons().is_empty();
     let fate = match members.iter().find(|member| is_pinned(&member.deploy)) {

@@ -1,7 +1,6 @@
 //! Reads a service's constraints from `x-godwit` and from `deploy.placement`.
 
 use godwit_api::view::ConstraintsView;
-use godwit_options::build;
 use godwit_protocol::constraints::Requirement;
 
 use super::keys::Keys;
@@ -20,12 +19,7 @@ pub(super) fn own_constraints(own: &mut Keys<'_>) -> ConstraintsView {
     for text in require.iter().filter(|text| *text != "any") {
         own.ok("require", text.parse::<Requirement>());
     }
-    build!(ConstraintsView {
-        pin: own.flag("pin"),
-        sites: own.texts("sites"),
-        operators: own.texts("operators"),
-        require
-    })
+    ConstraintsView { pin: own.flag("pin"), sites: own.texts("sites"), operators: own.texts("operators"), require }
 }
 
 /// A fact about a site that the ledger's constraints cannot test.

@@ -1,7 +1,7 @@
 //! The flags and Compose keys of a container's schedule of backups.
 
 use clap::Args;
-use godwit_options::{BackupCalendar, BackupSchedule, build};
+use godwit_options::{BackupCalendar, BackupSchedule};
 use godwit_protocol::Millis;
 use serde_json::{Map, Value, json};
 
@@ -59,21 +59,21 @@ impl ScheduleArgs {
     /// The schedule of a new container.
     pub fn schedule(&self) -> Option<BackupSchedule> {
         (*self != Self::default() && !self.is_off()).then(|| {
-            let calendar = build!(BackupCalendar {
+            let calendar = BackupCalendar {
                 at: self.time_of_day(),
                 keep_daily: self.backup_keep_daily.unwrap_or_default(),
                 keep_weekly: self.backup_keep_weekly.unwrap_or_default(),
                 keep_monthly: self.backup_keep_monthly.unwrap_or_default(),
                 ..BackupCalendar::default()
-            });
-            let mut schedule = build!(BackupSchedule {
+            };
+            let mut schedule = BackupSchedule {
                 store: self.backup_store.clone().unwrap_or_default(),
                 every_ms: self.backup_every.unwrap_or_default(),
                 keep: self.backup_keep.unwrap_or(BackupSchedule::default().keep),
                 memory: self.backup_memory.unwrap_or_default(),
                 calendar,
                 ..BackupSchedule::default()
-            });
+            };
             schedule.complete();
             schedule
         })

@@ -2,7 +2,6 @@
 
 use clap::Args;
 use godwit_api::view::ConstraintsView;
-use godwit_options::build;
 
 /// The flags that `deploy`, `update` and `profile measure` share.
 #[derive(Args, Clone, Debug)]
@@ -23,6 +22,6 @@ pub struct ConstraintArgs {
 
 impl From<ConstraintArgs> for ConstraintsView {
     fn from(ConstraintArgs { sites, operators, require, pin }: ConstraintArgs) -> Self {
-        build!(Self { pin, sites, operators, require })
+        Self { pin, sites, operators, require }
     }
 }

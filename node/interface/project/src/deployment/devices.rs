@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use clap::Args;
-use godwit_options::{DeviceShare, HostAccess, MoveHooks, build, is_device_kind};
+use godwit_options::{DeviceShare, HostAccess, MoveHooks, is_device_kind};
 use godwit_protocol::device::GPU;
 use godwit_protocol::{Bytes, Millis};
 
@@ -49,11 +49,11 @@ pub struct HookArgs {
 impl HookArgs {
     pub fn hooks(&self) -> MoveHooks {
         let words = |text: &Option<String>| text.as_deref().map(MoveHooks::words).unwrap_or_default();
-        build!(MoveHooks {
+        MoveHooks {
             before_move: words(&self.before_move),
             after_move: words(&self.after_move),
             timeout_ms: self.hook_timeout,
-        })
+        }
     }
 }
 

@@ -100,13 +100,11 @@ impl HostArgs {
             ));
         }
         let ipc = self.ipc.as_ref().and_then(|mode| mode.strip_prefix("container:")).filter(|_| self.group.is_some());
-        options.group = self.group.clone().map(|name| {
-            godwit_options::build!(GroupOptions {
-                provides_network,
-                ipc: ipc.map(str::to_owned),
-                provides_ipc: self.ipc.as_deref() == Some("shareable"),
-                ..GroupOptions::new(name, joined.map(str::to_owned))
-            })
+        options.group = self.group.clone().map(|name| GroupOptions {
+            provides_network,
+            ipc: ipc.map(str::to_owned),
+            provides_ipc: self.ipc.as_deref() == Some("shareable"),
+            ..GroupOptions::new(name, joined.map(str::to_owned))
         });
         for (flag, namespace, mode) in [
             ("--network", HostNamespace::Network, mode.filter(|_| !is_shared)),

@@ -1,7 +1,7 @@
 //! Gives a deployment its aliases.
 
 use godwit_api::view::Deploy;
-use godwit_options::{DEFAULT_NETWORK, NetworkAttachment, build, project_network};
+use godwit_options::{DEFAULT_NETWORK, NetworkAttachment, project_network};
 use godwit_protocol::application::MAX_ALIASES;
 use godwit_protocol::bounded::{List, Text};
 
@@ -13,7 +13,7 @@ pub fn set_aliases(deploy: &mut Deploy, aliases: &[String]) {
         let own = project_network(deploy.project.as_ref().map_or("", Text::as_str));
         deploy.options.network.networks = [
             (DEFAULT_NETWORK.to_owned(), NetworkAttachment::default()),
-            (own, build!(NetworkAttachment { internal: None, aliases: aliases.to_vec() })),
+            (own, NetworkAttachment { internal: None, aliases: aliases.to_vec() }),
         ]
         .into();
     }

@@ -6,7 +6,6 @@ use std::process::Stdio;
 
 use godwit_api::text_causes::complete_revised;
 use godwit_api::view::{Deploy, ImageList, ImageView, KeyLoss, PullImage, Revise, Revised};
-use godwit_options::build;
 use godwit_protocol::ImageId;
 use godwit_protocol::bounded::Text;
 use tokio::process::Command;
@@ -50,12 +49,8 @@ pub(super) async fn pass_over_stale_tags(api: &ApiClient, steps: &mut [Step<'_>]
             ["v1", "containers", &old.view.container.to_string(), "revisions"],
             [("image".to_owned(), step.wanted.image.as_str().into())],
         );
-        let question = build!(Revise {
-            patch: Some(patch.into_iter().collect()),
-            dry_run: true,
-            skip_image: true,
-            ..Revise::default()
-        });
+        let question =
+            Revise { patch: Some(patch.into_iter().collect()), dry_run: true, skip_image: true, ..Revise::default() };
         // The checks that follow report a container that cannot be revised.
         let planned: Option<Revised> = api.post(&path, &question).await.ok();
         let note = planned.and_then(|planned| complete_revised(planned).stale_tag_note);

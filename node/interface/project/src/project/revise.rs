@@ -3,7 +3,7 @@
 use godwit_api::error::Code;
 use godwit_api::text_causes::complete_revised;
 use godwit_api::view::{ChangeOutcome, ContainerState, ContainerView, Deploy, Revise, Revised, RevisionOutcome};
-use godwit_options::{build, dependencies};
+use godwit_options::dependencies;
 use godwit_protocol::Millis;
 use godwit_protocol::bounded::List;
 
@@ -80,7 +80,7 @@ impl Step<'_> {
         if self.is_job {
             deploy.options.labels.insert(JOB_RUN.to_owned(), godwit_options::clock::now().0.to_string());
         }
-        build!(Revise {
+        Revise {
             deploy: Some(deploy),
             allow_older: self.is_fresh,
             start: true,
@@ -88,7 +88,7 @@ impl Step<'_> {
             start_first: self.starts_first && !self.is_job,
             roll_back: self.has_site_of_release_5 && super::fleets::rolls_back(self.service),
             ..Revise::default()
-        })
+        }
     }
 
     /// Has the container's site check the revision. Returns its reason if the change needs a new container.
@@ -99,13 +99,12 @@ impl Step<'_> {
     ) -> Result<Option<String>, CliError> {
         let Some(old) = &self.old else { return Ok(None) };
         let path = ["v1", "containers", &old.view.container.to_string(), "revisions"];
-        let planned: Revised =
-            match api.post(&path, &build!(Revise { dry_run: true, skip_image, ..self.revision() })).await {
-                Err(ApiError::Refused(problem)) if skip_image && problem.code == Some(Code::NeedsNewContainer) => {
-                    return Ok(Some(problem.error));
-                }
-                answer => answer?,
-            };
+        let planned: Revised = match api.post(&path, &Revise { dry_run: true, skip_image, ..self.revision() }).await {
+            Err(ApiError::Refused(problem)) if skip_image && problem.code == Some(Code::NeedsNewContainer) => {
+                return Ok(Some(problem.error));
+            }
+            answer => answer?,
+        };
         (self.changes, self.restarts, self.recreates) = (planned.changes, planned.restarts, planned.recreates);
         self.changes.retain(|name| name != "compose");
         let is_users = |(key, _): &(&String, &String)| !key.starts_with("godwit.");
@@ -133,7 +132,7 @@ impl Step<'_> {
         let Some(old) = &self.old else { return Ok(false) };
         let (id, name) = (old.view.container.to_string(), &old.view.name);
         let (path, mut undoing) = (["v1", "containers", &id, "update"], Vec::new());
-        let revision = build!(Revise { timeout_ms: self.trial_timeout(flags.timeout), ..self.revision() });
+        let revision = Revise { timeout_ms: self.trial_timeout(flags.timeout), ..self.revision() };
         let revised = async {
             for [update, undo] in
                 old.clients_update(&self.wanted).into_iter().chain(old.protection_update(&self.wanted))

@@ -9,7 +9,6 @@ use crate::pages::image::ImageError;
 /// A failure of CRIU or of a call to it. Unless a variant says otherwise, a failed dump leaves the tasks running, and a failed
 /// restore leaves no process behind.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum Error {
     /// CRIU or the holder could not be started.
     #[error("start {program}: install CRIU {MIN_VERSION} or newer, or give its path in the setting `criu`", program = program.display())]

@@ -9,7 +9,6 @@ use crate::criu::Tree;
 
 /// A device that a process holds.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub struct HeldDevice {
     /// The process, by its id on the host.
     pub pid: u32,

@@ -54,7 +54,6 @@ const PAUSES_MS: [u64; 6] = [0, 2, 10, 50, 200, 500];
 
 /// What becomes of a transfer whose connection is lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum OnCut {
     /// It ends, because its user continues on another by itself.
     End,

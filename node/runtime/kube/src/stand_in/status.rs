@@ -15,7 +15,6 @@ use crate::cluster::{Cluster, Error, answer, typed};
 const UNSEEN_END: i32 = 137;
 
 /// The state of a stand-in's containers.
-#[non_exhaustive]
 pub enum StandInStatus<'a> {
     /// None is deployed yet, perhaps because of this problem.
     Waiting(Option<&'a str>),

@@ -7,7 +7,6 @@ use kube::core::{Selector, SelectorExt as _};
 
 /// The sites that a Pod's node selector and required node affinity allow.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Placement {
     /// Tests of a site's labels: `KEY=VALUE` or `KEY!=VALUE`.
     pub require: BTreeSet<String>,

@@ -10,7 +10,6 @@ use super::{Placement, Scope, Template, is_reserved, unless_refused};
 
 /// One container of a Pod.
 #[derive(Clone, Debug, PartialEq)]
-#[non_exhaustive]
 pub struct Member {
     /// Its role.
     pub role: Role,

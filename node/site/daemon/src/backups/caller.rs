@@ -7,7 +7,6 @@ use godwit_api::error::ApiProblem;
 use godwit_api::operation::{Operation, Target};
 use godwit_api::tenancy::Tenancy;
 use godwit_api::view::{CreateBackup, CreatedBackup, RestoreBackup, RestoredBackup};
-use godwit_options::build;
 use godwit_protocol::ContainerId;
 use godwit_protocol::bounded::Text;
 use serde::de::DeserializeOwned;
@@ -73,7 +72,7 @@ impl Commands {
         let empty_slot = plan.volumes.as_ref().filter(is_empty).and_then(|its| its.place.as_ref());
         let slot = request.slot.clone().or(empty_slot.map(FleetPlace::label));
         let (backup, store) = (plan.found.id, Some(plan.found.view.store));
-        let order = build!(RestoreBackup { backup, store, slot, ..request.clone() });
+        let order = RestoreBackup { backup, store, slot, ..request.clone() };
         let operation = Operation::RestoreBackup(viewer.as_deref().map(Text::clipped), Box::new(order));
         let restore = async move {
             let (_claims, task) = (claims, (request.backup.as_str(), "read from the store"));

@@ -115,7 +115,7 @@ mod tests {
     #[test]
     fn an_s3_store_needs_both_credentials() {
         let [name, location, password] = ["vault", "s3:https://s3.example/x", "secret"].map(str::to_owned);
-        let mut store = godwit_options::build!(BackupStore { name, location, password, ..BackupStore::default() });
+        let mut store = BackupStore { name, location, password, ..BackupStore::default() };
         for name in &BackupStore::CREDENTIALS[..2] {
             assert!(Location::of(&store).is_err());
             store.credentials.insert((*name).to_owned(), "x".to_owned());

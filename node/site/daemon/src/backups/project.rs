@@ -15,7 +15,6 @@ use godwit_api::tenancy::Tenancy;
 use godwit_api::view::{BackupView, ContainerView, RestoreBackup, RestoreProject, RestoredProject, SlotState};
 use godwit_containers::traits::ImageOps;
 use godwit_ledger::state::State;
-use godwit_options::build;
 use godwit_options::clock::now;
 use godwit_os::deadline::scaled;
 use godwit_protocol::bounded::Text;
@@ -235,7 +234,16 @@ impl ProjectRestore {
         let RestoreProject { name, tenant, replace, files_only, default_constraints, .. } = self.request.clone();
         let (backup, store, names) =
             (found.id.clone(), Some(found.view.store.clone()), found.view.containers.join(", "));
-        let request = build!(RestoreBackup { backup, store, tenant, replace, site, files_only, default_constraints });
+        let request = RestoreBackup {
+            backup,
+            store,
+            tenant,
+            replace,
+            site,
+            files_only,
+            default_constraints,
+            ..Default::default()
+        };
         self.site.progress(&name, format!("restore {names}"), 0, 0);
         let restored = Box::pin(Arc::clone(&self.site).restore_backup(request, self.tenancy.clone())).await;
         let lacks = restored.iter().flat_map(|one| &one.failed);

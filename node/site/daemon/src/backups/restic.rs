@@ -423,11 +423,7 @@ mod tests {
 
     #[test]
     fn an_error_names_its_cause_and_not_the_location() {
-        let store = godwit_options::build!(BackupStore {
-            name: "disk".into(),
-            location: "/mnt/timeout".into(),
-            ..BackupStore::default()
-        });
+        let store = BackupStore { name: "disk".into(), location: "/mnt/timeout".into(), ..BackupStore::default() };
         let absent = "Fatal: stat /mnt/timeout/config: no such file\nIs there a repository at the following location?";
         let wrong = r#"{"message_type":"exit_error","code":12,"message":"Fatal: wrong password or no key found"}"#;
         for (messages, expected) in [

@@ -157,7 +157,7 @@ mod tests {
 
     #[test]
     fn a_backup_with_unchanged_data_pushes_no_older_one_out() {
-        let schedule = godwit_options::build!(BackupSchedule { keep: 2, ..BackupSchedule::default() });
+        let schedule = BackupSchedule { keep: 2, ..BackupSchedule::default() };
         let check = |data: &[Option<&str>]| expired(&schedule, &Vec::from_iter(data.iter().map(|it| (Time(0), *it))));
         let [bad, good, old] = ["bad", "good", "old"].map(Some);
         assert!(check(&[bad, bad]).is_empty());

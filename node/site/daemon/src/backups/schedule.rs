@@ -274,8 +274,7 @@ mod tests {
         for (every, is_tenants, followed) in
             [(10_000, true, 300_000), (10_000, false, 10_000), (600_000, true, 600_000)]
         {
-            let schedule =
-                godwit_options::build!(BackupSchedule { every_ms: Millis(every), ..BackupSchedule::default() });
+            let schedule = BackupSchedule { every_ms: Millis(every), ..BackupSchedule::default() };
             assert_eq!(paced(schedule, is_tenants).every_ms, Millis(followed));
         }
     }

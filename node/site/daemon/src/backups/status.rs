@@ -62,8 +62,7 @@ mod tests {
 
     #[test]
     fn a_daily_schedule_is_reported_within_minutes_without_a_first_backup_and_within_hours_later() {
-        let daily =
-            godwit_options::build!(BackupSchedule { every_ms: Millis(86_400_000), ..BackupSchedule::default() });
+        let daily = BackupSchedule { every_ms: Millis(86_400_000), ..BackupSchedule::default() };
         let newest = Some(("vault".to_owned(), String::new()));
         let taken = BackupRecord { scheduled: Some(Time(0)), newest, ..BackupRecord::default() };
         for (store, minutes, expected) in [

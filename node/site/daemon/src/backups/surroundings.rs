@@ -6,7 +6,6 @@ use futures::future::BoxFuture;
 use godwit_api::view::{ChangeFleet, ConstraintsView, Deploy, Revise};
 use godwit_ledger::fleet::Fleet;
 use godwit_ledger::state::State;
-use godwit_options::build;
 use godwit_protocol::application::Naming;
 use godwit_protocol::attributes::Attributes;
 use godwit_protocol::operator::Home;
@@ -89,7 +88,7 @@ impl Backups {
         let mut constraints = ConstraintsView::from(&fleet.terms.constraints);
         crate::constraints::make_portable(&self.context, &mut constraints);
         Some(Box::new(ChangeFleet {
-            revise: Some(build!(Revise { deploy: Some(Box::new(deploy)) })),
+            revise: Some(Revise { deploy: Some(Box::new(deploy)), ..Default::default() }),
             options: (&fleet.terms).into(),
             constraints,
             stopped: Some(fleet.terms.is_stopped),

@@ -15,7 +15,7 @@ use godwit_api::view::{Deploy, RestoreBackup, RestoredBackup, RestoredContainer}
 use godwit_config::storage::layout::SCRATCH_COPIES;
 use godwit_containers::traits::LifecycleOps;
 use godwit_ledger::state::State;
-use godwit_options::{NetworkAttachment, NetworkOptions, Restart, build, capability_bits};
+use godwit_options::{NetworkAttachment, NetworkOptions, Restart, capability_bits};
 use godwit_os::file::WriteOptions;
 use godwit_protocol::Millis;
 use godwit_protocol::bounded::Text;
@@ -56,12 +56,12 @@ pub(super) fn isolate(deploy: &mut Deploy) {
     (options.restart, deploy.gpu, deploy.shared_network) = (Restart::No, 0, false);
 
     let NetworkOptions { networks, extra_hosts, disabled, .. } = std::mem::take(&mut options.network);
-    options.network = build!(NetworkOptions { extra_hosts, disabled });
+    options.network = NetworkOptions { extra_hosts, disabled, ..Default::default() };
     if !disabled && options.group.as_ref().is_none_or(|group| group.network.is_none()) {
         let mut aliases: BTreeSet<_> = networks.into_values().flat_map(|its| its.aliases).collect();
         aliases.extend(own_name.chain(deploy.aliases.iter()).map(ToString::to_string));
         let aliases = aliases.into_iter().filter(|alias| godwit_options::is_name(alias)).collect();
-        options.network.networks.insert("net".to_owned(), build!(NetworkAttachment { internal: Some(true), aliases }));
+        options.network.networks.insert("net".to_owned(), NetworkAttachment { internal: Some(true), aliases });
     }
 }
 

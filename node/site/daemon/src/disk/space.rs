@@ -8,7 +8,6 @@ use godwit_config::storage::layout::BACKUP_CACHE;
 use godwit_containers::engine::docker::image_copy_bytes;
 use godwit_containers::image::book::Room;
 use godwit_containers::traits::ProtectionOps;
-use godwit_options::build;
 use godwit_os::deadline::scaled;
 use godwit_space::{EngineFiles, space_of};
 
@@ -112,7 +111,7 @@ impl DiskKeeper {
         let parts = self.blocking(move |it| godwit_space::measure(&it.data_dir, &it.set_aside, &files)).await;
         self.parts.metrics.disk.set_parts(&parts);
         let ([data, engine], used_bytes) = (self.disks().await, parts.values().sum::<u64>());
-        build!(DiskView { site_name, data, engine, used_bytes, parts, note })
+        DiskView { site_name, data, engine, used_bytes, parts, note }
     }
 
     /// Frees what the site can spare on a full disk: its caches, unneeded images, and prunable blocks.

@@ -4,7 +4,7 @@ use godwit_api::resolve::is_id_prefix;
 use godwit_api::view::{ConstraintsView, Deploy, OnSiteLoss, ProfileView, SiteView};
 use godwit_kube::template::{Placement, short_name};
 use godwit_kube::{Member, MobilePod, PodTemplate};
-use godwit_options::{GroupOptions, MoveHooks, PodContainer, PodMember, PodOptions, Restart, Role, build};
+use godwit_options::{GroupOptions, MoveHooks, PodContainer, PodMember, PodOptions, Restart, Role};
 use godwit_protocol::bounded::Text;
 use godwit_protocol::constraints::Requirement;
 use godwit_protocol::container::{Kind, Mode};
@@ -108,17 +108,16 @@ pub(super) fn deployments(object: &MobilePod, profile: Option<&ProfileView>) -> 
     let listed = |member: &Member| {
         PodContainer::from_fields(member.name().to_owned(), mesh_name(object, &pod, member), member.role)
     };
-    let common = build!(PodMember {
+    let common = PodMember {
         containers: pod.members().iter().map(listed).collect(),
         template_digest: MobilePod::digest(&whole),
         has_stand_in: object.has_stand_in(),
         ..PodMember::default()
-    });
+    };
     let of_member = |member: &Member| -> Result<Deploy, String> {
         let mut deploy = deployment(object, &pod, member, profile)?;
         deploy.options.group = (pod.members().len() > 1).then(|| group(object, member.name() == pod.primary().name()));
-        deploy.options.pod_member =
-            Some(Box::new(build!(PodMember { container: member.name().to_owned(), ..common.clone() })));
+        deploy.options.pod_member = Some(Box::new(PodMember { container: member.name().to_owned(), ..common.clone() }));
         super::volumes::apply(&pod, member, &mut deploy)?;
         Ok(deploy)
     };
@@ -145,10 +144,10 @@ fn check_architecture(placement: &Placement) -> Result<(), String> {
 /// The group's name has part of the object's uid, so that no member joins the group of a namesake.
 fn group(object: &MobilePod, is_primary: bool) -> GroupOptions {
     let name = short_name(&format!("{}-{:.8}", object.name(), object.uid()));
-    build!(GroupOptions {
+    GroupOptions {
         provides_network: is_primary,
         ..GroupOptions::new(name, (!is_primary).then(|| container_name(object)))
-    })
+    }
 }
 
 /// The limit and the reservation of one resource. 0 stands for an absent amount.
@@ -216,11 +215,7 @@ fn hooks(MobilePod { hooks, .. }: &MobilePod, pod: &PodTemplate, member: &Member
     let [before_move, after_move] =
         [&hooks.before_move, &hooks.after_move].map(|it| MoveHooks::words(it.as_deref().unwrap_or_default()));
     let timeout_ms = hooks.timeout_seconds.map(|seconds| Millis(u64::from(seconds) * 1_000));
-    Ok(if member.name() == name {
-        build!(MoveHooks { before_move, after_move, timeout_ms })
-    } else {
-        MoveHooks::default()
-    })
+    Ok(if member.name() == name { MoveHooks { before_move, after_move, timeout_ms } } else { MoveHooks::default() })
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use godwit_api::view::Deploy;
 use godwit_kube::{Member, MountSource, PodTemplate, SiteMount};
-use godwit_options::{PodMount, PodVolumes, build};
+use godwit_options::{PodMount, PodVolumes};
 use godwit_protocol::bounded::{List, Text};
 
 /// The size of a volume in memory with one mount, if neither it nor its container has a limit.
@@ -14,7 +14,7 @@ const UNLIMITED_BYTES: u64 = 4 << 30;
 pub(super) fn apply(pod: &PodTemplate, member: &Member, deploy: &mut Deploy) -> Result<(), String> {
     let all = pod.members().iter().map(|one| one.template.site_mounts()).collect::<Result<Vec<_>, _>>()?.concat();
     let (fs_group, trusts_root) = member.template.fs_group()?;
-    let mut volumes = build!(PodVolumes { fs_group, trusts_root, ..PodVolumes::default() });
+    let mut volumes = PodVolumes { fs_group, trusts_root, ..PodVolumes::default() };
     for SiteMount { volume, source, sub_path, path, read_only, .. } in member.template.site_mounts()? {
         let (source, is_claim) = match source {
             // The site keeps the tmpfs, which therefore outlasts a restart of the container.
@@ -30,7 +30,7 @@ pub(super) fn apply(pod: &PodTemplate, member: &Member, deploy: &mut Deploy) -> 
             MountSource::Disk => (volume, false),
             MountSource::Claim(claim) => (claim, true),
         };
-        volumes.mounts.push(build!(PodMount { source, is_claim, sub_path, path, read_only }));
+        volumes.mounts.push(PodMount { source, is_claim, sub_path, path, read_only });
     }
     let names: BTreeSet<_> = volumes.mounts.iter().filter(|mount| !mount.is_claim).map(|mount| &mount.source).collect();
     let paths = names.into_iter().map(|name| Text::clipped(&PodVolumes::empty_dir_path(name))).collect();

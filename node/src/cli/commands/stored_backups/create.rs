@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use clap::Args;
 use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::view::{ContainerView, CreateBackup, CreatedBackup};
-use godwit_options::build;
 use godwit_project::client::ApiClient;
 use godwit_project::client::containers::with_progress;
 use godwit_project::terminal::error::{ApiError, CliError};
@@ -52,7 +51,7 @@ struct CreatedBackups {
 
 pub(super) async fn run(api: &ApiClient, args: CreateArgs, out: Out) -> Result<(), CliError> {
     let CreateArgs { container, scope, volume, store, memory } = args;
-    let (name, request) = (container.unwrap_or_default(), build!(CreateBackup { store, memory }));
+    let (name, request) = (container.unwrap_or_default(), CreateBackup { store, memory });
     let created = if let Some(volume) = volume {
         let query = Vec::from_iter(scope.tenant.map(|tenant| ("tenant", tenant)));
         take(api, &volume, ["volumes", &volume], &query, &request, out).await?

@@ -9,7 +9,6 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use godwit_api::error::Kind;
 use godwit_api::view::{BackupList, BackupStore, BackupStoreView, BackupView};
-use godwit_options::build;
 use godwit_project::client::ApiClient;
 use godwit_project::deployment::run_options::env_file;
 use godwit_project::terminal::error::{ApiError, CliError};
@@ -165,7 +164,7 @@ fn credentials(args: &AddArgs) -> Result<BTreeMap<String, String>, CliError> {
 
 async fn add_store(api: &ApiClient, args: AddArgs, out: Out) -> Result<(), CliError> {
     let read = |file: &Option<String>| file.as_deref().map(input::read_text).transpose();
-    let store = build!(BackupStore {
+    let store = BackupStore {
         // As restic reads the same file.
         password: input::read_text(&args.password_file)?.trim().to_owned(),
         credentials: credentials(&args)?,
@@ -175,7 +174,7 @@ async fn add_store(api: &ApiClient, args: AddArgs, out: Out) -> Result<(), CliEr
         name: args.name,
         location: args.location,
         same_disk: args.same_disk,
-    });
+    };
     let bar = out.progress("open the store from each site");
     let added = api.post::<_, BackupStoreView>(&["v1", "backup-stores"], &store).await;
     bar.finish_and_clear();

@@ -2,7 +2,6 @@
 
 use clap::Args;
 use godwit_api::view::{RestoreBackup, RestoreProject, RestoredBackup, RestoredProject};
-use godwit_options::build;
 use godwit_project::client::ApiClient;
 use godwit_project::client::containers::with_progress;
 use godwit_project::terminal::error::CliError;
@@ -93,14 +92,14 @@ struct CommonArgs {
 impl CommonArgs {
     fn request(self, backup: String) -> RestoreBackup {
         let Self { site, store, tenant, files_only, default_constraints } = self;
-        build!(RestoreBackup { backup, site, store, tenant, files_only, default_constraints })
+        RestoreBackup { backup, site, store, tenant, files_only, default_constraints, ..Default::default() }
     }
 }
 
 pub(super) async fn run(api: &ApiClient, args: RestoreArgs, out: Out) -> Result<(), CliError> {
     let RestoreArgs { backup, replace, name, volume, slot, all, until, common } = args;
     let may_be_project = name.is_none() && volume.is_none() && slot.is_none();
-    let request = build!(RestoreBackup { replace, name, volume, slot, ..common.request(backup.unwrap_or_default()) });
+    let request = RestoreBackup { replace, name, volume, slot, ..common.request(backup.unwrap_or_default()) };
     if all || until.is_some() {
         return restore_project(api, request, until, out).await;
     }
@@ -162,7 +161,7 @@ async fn restore_project(
 
 pub(super) async fn verify(api: &ApiClient, args: VerifyArgs, out: Out) -> Result<(), CliError> {
     let title = format!("verify {}", args.backup);
-    let request = build!(RestoreBackup { verify_ms: Some(args.timeout), ..args.common.request(args.backup) });
+    let request = RestoreBackup { verify_ms: Some(args.timeout), ..args.common.request(args.backup) };
     let answer = with_progress(api, &request.backup, &title, api.post(&["v1", "restores"], &request), out);
     let verified: RestoredBackup =
         until_interrupted(answer, "the verification", "the site removes the copy by itself").await?;

@@ -9,7 +9,6 @@ use godwit_api::view::{
     ChangeFleet, ContainerView, FailureAction, FleetOptions, OnSiteLoss, Revise, Revised, RevisionOutcome, Rollback,
     Update, UpdateOrder, Updated,
 };
-use godwit_options::build;
 use godwit_project::client::containers::{pending_note, revise};
 use godwit_project::client::{ApiClient, fleets};
 use godwit_project::deployment::constraints::ConstraintArgs;
@@ -90,12 +89,10 @@ pub async fn update(api: &ApiClient, args: UpdateArgs, out: Out) -> Result<(), C
         constraints: args.constraints.into(),
     };
     let (name, options) = (&args.container, args.policy.options());
-    let request = args
-        .revision
-        .request()?
-        .map(|request| build!(Revise { dry_run: args.dry_run, timeout_ms: args.timeout, ..request }));
+    let request =
+        args.revision.request()?.map(|request| Revise { dry_run: args.dry_run, timeout_ms: args.timeout, ..request });
     if let Some(fleet) = fleets::named(api, name).await? {
-        let revise = request.or(args.dry_run.then(|| build!(Revise { dry_run: true, ..Revise::default() })));
+        let revise = request.or(args.dry_run.then(|| Revise { dry_run: true, ..Revise::default() }));
         return fleet_changes::run(api, Some(&fleet), &fleet_change(revise, update, options)?, args.wait, out).await;
     }
     let (start_first, roll_back) = single_policy(name, options, request.is_some())?;
@@ -103,10 +100,10 @@ pub async fn update(api: &ApiClient, args: UpdateArgs, out: Out) -> Result<(), C
         let (updated, summary) = update_placement(api, name, &update, out).await?;
         return out.show(&updated, |_| format!("{summary}\n"));
     };
-    let request = build!(Revise { start_first, roll_back, ..request });
+    let request = Revise { start_first, roll_back, ..request };
     if update != Update::default() {
         // The check comes first, so that a mistake in either part changes nothing.
-        revise(api, name, "revisions", &build!(Revise { dry_run: true, ..request.clone() }), out).await?;
+        revise(api, name, "revisions", &Revise { dry_run: true, ..request.clone() }, out).await?;
         out.remark(&update_placement(api, name, &update, out).await?.1);
     }
     let revised = revise(api, name, "revisions", &request, out).await?;
@@ -236,10 +233,10 @@ pub struct RollbackArgs {
 /// `godwit rollback`.
 pub async fn rollback(api: &ApiClient, args: &RollbackArgs, out: Out) -> Result<(), CliError> {
     if let Some(fleet) = fleets::named(api, &args.container).await? {
-        let request = ChangeFleet { rollback: Some(build!(Rollback { to: args.to })), ..ChangeFleet::default() };
+        let request = ChangeFleet { rollback: Some(Rollback { to: args.to }), ..ChangeFleet::default() };
         return fleet_changes::run(api, Some(&fleet), &request, args.wait, out).await;
     }
-    let revised = revise(api, &args.container, "rollback", &build!(Rollback { to: args.to }), out).await?;
+    let revised = revise(api, &args.container, "rollback", &Rollback { to: args.to }, out).await?;
     report(&args.container, &revised, out)?;
     note_if_pending(api, &revised, out).await;
     Ok(())

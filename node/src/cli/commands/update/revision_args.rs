@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use godwit_api::view::{Deploy, Revise};
-use godwit_options::{HealthCheck, MoveHooks, OnDrain, Restart, build};
+use godwit_options::{HealthCheck, MoveHooks, OnDrain, Restart};
 use godwit_project::deployment::backup::ScheduleArgs;
 use godwit_project::deployment::ports::{self, PortMapping};
 use godwit_project::deployment::{limits, run_options};
@@ -165,7 +165,7 @@ impl RevisionArgs {
             self.env_files.iter().map(|file| run_options::env_file(file)).collect::<Result<Vec<_>, _>>()?;
         let with_protocol =
             |port: &String| if port.contains('/') { port.to_lowercase() } else { format!("{port}/tcp") };
-        let request = build!(Revise {
+        let request = Revise {
             patch: self.patch(&published),
             set_env: [from_files.concat(), self.env].concat(),
             unset_env: self.remove_env,
@@ -174,7 +174,7 @@ impl RevisionArgs {
             set_files: self.secrets.iter().map(run_options::secret).collect::<Result<_, _>>()?,
             pull: self.pull,
             ..Revise::default()
-        });
+        };
         Ok((request != Revise::default() || !self.env_files.is_empty()).then_some(request))
     }
 

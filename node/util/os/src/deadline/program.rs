@@ -11,7 +11,6 @@ use tokio::process::{ChildStdin, Command};
 
 /// A program did not run to its end. An exit code other than 0 is not an error.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum RunError {
     /// The program could not be started, or one of its pipes failed.
     #[error(transparent)]

@@ -80,7 +80,6 @@ pub struct PendingFile {
 /// A failure of [`PendingFile::commit`].
 #[derive(Debug, thiserror::Error)]
 #[error("replace a file")]
-#[non_exhaustive]
 pub struct CommitError {
     /// The new file is in place, but a loss of power may bring the old one back.
     pub is_renamed: bool,

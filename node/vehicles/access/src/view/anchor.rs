@@ -52,7 +52,6 @@ pub struct Anchor {
 
 /// The result of a response.
 #[derive(Debug)]
-#[non_exhaustive]
 pub enum Progress {
     /// The site is behind the client.
     None,

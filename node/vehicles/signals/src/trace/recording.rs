@@ -14,7 +14,6 @@ const WARNINGS_MAX: usize = 10;
 
 /// The usable part of a trace file.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Recording {
     /// At least one entry. Their times never decrease.
     pub entries: Vec<Entry>,

@@ -8,7 +8,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use godwit_api::view::Deploy;
-use godwit_options::{PATH_MARK, VolumeMount, build};
+use godwit_options::{PATH_MARK, VolumeMount};
 pub use godwit_protocol::volume::is_read_only_copy;
 
 use super::{ProjectBind, ProjectPaths};
@@ -69,7 +69,7 @@ pub fn share(project: &str, users: &mut [PathUser<'_>]) -> BTreeSet<String> {
                      `godwit cp --volume {name}:/ COPY` fetches them"
                 ));
             }
-            let mount = build!(VolumeMount { file, ..VolumeMount::new(&name, &bind.target, bind.read_only) });
+            let mount = VolumeMount { file, ..VolumeMount::new(&name, &bind.target, bind.read_only) };
             user.deploy.options.mount_volume(mount, true);
             if user.paths.volumes.iter().all(|volume| volume.name != name) {
                 let nested = below(&written, &bind.source).map(Path::to_owned).collect();

@@ -6,7 +6,6 @@ use godwit_api::error::ApiProblem;
 use godwit_api::operation::revision::{ImageChoice, RevisionOrder, TrialOptions};
 use godwit_api::revision::RevisionDraft;
 use godwit_api::view::{Deploy, Revise, Revised};
-use godwit_options::build;
 use godwit_options::clock::now;
 use godwit_protocol::attributes::Attributes;
 use godwit_protocol::bounded::List;
@@ -39,7 +38,7 @@ impl Commands {
         let (spec, base) = (self.specification(container, None, self.context.me).await?, state.revision(&container));
         let has_new_image = spec.image.id != image;
         let mut draft = RevisionDraft::of(container, base, self.deployment_of(&state, &container, base, spec)?);
-        draft.edit(build!(Revise { deploy: Some(Box::new(wanted)), ..Revise::default() }))?;
+        draft.edit(Revise { deploy: Some(Box::new(wanted)), ..Revise::default() })?;
         if state.protected(&container).is_some() {
             (draft.deploy.mode, draft.deploy.max_dependency_ms) = (draft.present.mode, draft.present.max_dependency_ms);
         }

@@ -16,7 +16,6 @@ use godwit_containers::traits::StateOps;
 use godwit_ledger::pending::with_suffix;
 use godwit_ledger::refusal::Refusal;
 use godwit_ledger::state::State;
-use godwit_options::build;
 use godwit_protocol::attributes::Attributes;
 use godwit_protocol::container::Kind as ContainerKind;
 use godwit_protocol::version::FLEET_RULES;
@@ -66,7 +65,7 @@ impl Commands {
         let any = || vec!["any".to_owned()];
         let mut deploy = Deploy {
             name: new.name.as_ref().map(|name| with_suffix(name, "next")),
-            constraints: build!(ConstraintsView { pin: Some(true), sites: any(), operators: any(), require: any() }),
+            constraints: ConstraintsView { pin: Some(true), sites: any(), operators: any(), require: any() },
             ..new.clone()
         };
         (deploy.ports, deploy.aliases, deploy.options.volume_prefix, deploy.options.host.backup) = Default::default();
