@@ -70,7 +70,7 @@ pub enum Protocol {
     Join,
     /// The checkpoints of one container, for its standby.
     Standby,
-    /// As [`Self::States`], with the reasons why containers have ended. A site that lacks it is asked for that.
+    /// As [`Self::States`], with the reasons why containers have ended.
     Endings,
     /// Says, for as long as it is open, that its opener needs the connection.
     Keep,
@@ -108,14 +108,10 @@ impl Versioned {
     }
 }
 
-/// The pre-copy protocol, which runs inside a [`Protocol::Pages`] stream and has versions of its own. Every site speaks
-/// version 1, announced or not.
+/// The pre-copy protocol, which runs inside a [`Protocol::Pages`] stream and has versions of its own.
 const PRECOPY: &str = "precopy";
 
-/// The version of [`PRECOPY`] that adds warm pages.
-const WARM_PRECOPY: u16 = 2;
-
-/// The version of [`PRECOPY`] that adds the changed parts of pages.
+/// The version of [`PRECOPY`] with warm pages and the changed parts of pages. A site of 0.4.0 uses those if the other announces it.
 const PATCHING_PRECOPY: u16 = 3;
 
 impl Protocol {
@@ -143,18 +139,6 @@ impl Protocol {
         let precopy =
             StreamVersions { name: Text::clipped(PRECOPY), oldest: 1, newest: PATCHING_PRECOPY, handoff: false };
         Streams(List::first(all.into_iter().chain([precopy])))
-    }
-
-    /// Whether a source that announces these versions accepts a list of warm pages at the start of a pre-copy.
-    #[must_use]
-    pub fn accepts_warm_pages(source: &Streams) -> bool {
-        Self::versions().common(source, PRECOPY).is_some_and(|version| version >= WARM_PRECOPY)
-    }
-
-    /// Whether a target that announces these versions accepts the changed parts of a page in place of the page.
-    #[must_use]
-    pub fn accepts_page_patches(target: &Streams) -> bool {
-        Self::versions().common(target, PRECOPY).is_some_and(|version| version >= PATCHING_PRECOPY)
     }
 
     /// Its name on the wire. It carries the mesh, so that sites of two meshes find nothing to talk about.

@@ -263,11 +263,9 @@ impl MigrationOps for LazyRuntime {
         expect_needs(container: ContainerId, needs: Option<ProcessNeeds>) -> ();
         files(container: ContainerId) -> UnixStream;
         send_precopy(container: ContainerId, mode: Mode) -> UnixStream;
-        send_patching_precopy(container: ContainerId, mode: Mode) -> UnixStream;
         memory_progress(container: ContainerId) -> Option<(u64, u64)>;
-        begin_precopy(container: ContainerId, dir: PathBuf, source: PathBuf, warm: bool) -> ();
+        begin_precopy(container: ContainerId, dir: PathBuf, source: PathBuf) -> ();
         receive_precopy(container: ContainerId, source: PathBuf) -> ();
-        receive_warm_precopy(container: ContainerId, source: PathBuf) -> ();
         precopy_remaining(container: ContainerId) -> Option<Millis>;
         freeze(container: ContainerId, dir: PathBuf) -> Frozen;
         pages(container: ContainerId) -> UnixStream;

@@ -195,11 +195,6 @@ pub trait MigrationOps: StateOps + ImageOps {
     /// Source: opens a stream that pre-copies the running container's memory for a migration in `mode`. Replaces an earlier one.
     fn send_precopy(&self, container: ContainerId, mode: Mode) -> Answer<'_, UnixStream>;
 
-    /// As [`Self::send_precopy`], for a target that accepts the changed parts of a page in place of the page.
-    fn send_patching_precopy(&self, container: ContainerId, mode: Mode) -> Answer<'_, UnixStream> {
-        self.send_precopy(container, mode)
-    }
-
     /// The bytes of a container's memory that its pre-copy from this site, or its post-copy to this site, has moved and has left.
     fn memory_progress(&self, _container: ContainerId) -> Answer<'_, Option<(u64, u64)>> {
         Box::pin(std::future::ready(Ok(None)))
@@ -207,18 +202,13 @@ pub trait MigrationOps: StateOps + ImageOps {
 
     /// Target: starts to receive pre-copied memory for the `spec.json` in `dir`, and returns at once, so that it arrives during
     /// [`Self::prepare`]. Optional: [`Self::receive_precopy`] continues this stream, or opens its own.
-    fn begin_precopy(&self, _container: ContainerId, _dir: PathBuf, _source: PathBuf, _warm: bool) -> Answer<'_, ()> {
+    fn begin_precopy(&self, _container: ContainerId, _dir: PathBuf, _source: PathBuf) -> Answer<'_, ()> {
         Box::pin(std::future::ready(Ok(())))
     }
 
     /// Target: receives pre-copied memory from the Unix socket `source` until little remains. [`Self::restore`] uses these
     /// pages; without this call, or after an error, all pages come by post-copy.
     fn receive_precopy(&self, container: ContainerId, source: PathBuf) -> Answer<'_, ()>;
-
-    /// Target: as [`Self::receive_precopy`], from a source that accepts the container's warm pages in place of sending them.
-    fn receive_warm_precopy(&self, container: ContainerId, source: PathBuf) -> Answer<'_, ()> {
-        self.receive_precopy(container, source)
-    }
 
     /// Source: estimates the time to send the pages that are still dirty; none without a pre-copy or an estimate.
     fn precopy_remaining(&self, container: ContainerId) -> Answer<'_, Option<Millis>>;

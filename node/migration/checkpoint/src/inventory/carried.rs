@@ -91,15 +91,6 @@ impl Carried {
         Ok(carried)
     }
 
-    /// Whether a process has an SQLite database open.
-    #[must_use]
-    pub fn has_databases(&self) -> bool {
-        self.0
-            .values()
-            .flat_map(|process| &process.descriptors)
-            .any(|(_, repair)| matches!(repair, Repair::Database(_)))
-    }
-
     /// The least of these terms that a checkpoint with this state uses. Later patches of CRIU add nothing to its images.
     #[must_use]
     pub fn used_of(&self, terms: Terms) -> Terms {

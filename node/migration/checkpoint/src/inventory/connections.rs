@@ -21,7 +21,6 @@ use std::{io, thread};
 use nix::sched::{CloneFlags, setns};
 use prost::Message;
 
-use super::losses::NEEDS_REPAIRS;
 use super::{Error, Obstacle, descriptors};
 use crate::criu::{Tree, inner_pid};
 use accept_queue::Listener;
@@ -142,17 +141,6 @@ impl ConnectionSurvey {
 
     fn waiting(&self) -> impl Iterator<Item = &Listener> {
         self.listeners.iter().filter(|listener| listener.queue().is_ok_and(|(length, _)| length > 0))
-    }
-
-    /// The losses of a move that carries nothing. Open handshakes do not count, or a port scanner could prevent it.
-    #[must_use]
-    pub fn losses(&self) -> Vec<Obstacle> {
-        let waiting =
-            self.waiting().map(|listener| format!("has not accepted a connection to port {}", listener.port()));
-        let closed = self.orphans.iter().filter(|one| one.unacknowledged > 1);
-        let closed = closed.map(|one| format!("has closed a connection to {} with data unsent", one.flow.peer));
-        let failed = self.failed.iter().map(TaskSocket::describe_error);
-        waiting.chain(closed).chain(failed).map(|what| Obstacle::of_container(what, NEEDS_REPAIRS).passing()).collect()
     }
 
     /// Reads and rebuilds the state, and names the part that cannot move. No packet may enter or leave the container meanwhile,

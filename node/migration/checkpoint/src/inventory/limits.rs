@@ -43,7 +43,7 @@ pub(super) fn failures_under(tree: &Tree, terms: Terms) -> impl Iterator<Item = 
             ("RLIMIT_AS", lacks_addresses(&process, limits.max_address_space.soft_limit)),
         ];
         let (name, _) = reached.into_iter().find(|(_, is_reached)| *is_reached)?;
-        Some(Obstacle::of(pid, format!("has reached its {name}"), "both sites need the CRIU of Godwit 0.3.0").passing())
+        Some(Obstacle::of(pid, format!("has reached its {name}"), "both sites need Godwit's present CRIU").passing())
     })
 }
 
@@ -65,13 +65,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_process_without_spare_descriptors_is_named_only_for_an_older_criu() {
+    fn a_process_without_spare_descriptors_is_named_only_for_an_unpatched_criu() {
         let mut shell = Command::new("sh");
         shell.args(["-c", "ulimit -n 4; echo; read end"]).stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut shell = shell.spawn().unwrap();
         shell.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
         let tree = Tree::of(shell.id()).unwrap();
-        let found = [Terms::new(1, 2), Terms::NEWEST].map(|terms| failures_under(&tree, terms).count());
+        let found = [Terms::UNPATCHED, Terms::NEWEST].map(|terms| failures_under(&tree, terms).count());
         shell.wait().unwrap();
         assert_eq!(found, [1, 0]);
     }

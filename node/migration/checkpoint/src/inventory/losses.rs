@@ -19,16 +19,12 @@ pub use watches::InotifyQueues;
 pub(super) const NEEDS_PATCHES: Remedy<'static> =
     Remedy(ObstacleKind::Terms, "both sites need Godwit's CRIU, or use `migrate --force`");
 
-/// The remedy for a loss that a repair prevents.
-pub(super) const NEEDS_REPAIRS: Remedy<'static> =
-    Remedy(ObstacleKind::Terms, "upgrade the target, or use `migrate --force`");
-
 /// The damage that a move under these terms would do to a running container.
 #[must_use]
 pub fn losses(tree: &Tree, terms: Terms) -> Vec<Obstacle> {
     let mut found = Vec::new();
     found.extend(file_identity::losses(tree));
-    found.extend(fleeting_losses(tree, terms));
+    found.extend(fleeting_losses(tree));
     found.extend(tmpfs::losses(tree, terms));
     found.extend(unix_sockets::losses(tree, terms));
     found.extend(fifos::losses(tree, terms));
@@ -42,6 +38,6 @@ pub fn losses(tree: &Tree, terms: Terms) -> Vec<Obstacle> {
 
 /// The losses whose state comes and goes quickly, so that a frozen container is checked for them again.
 #[must_use]
-pub fn fleeting_losses(tree: &Tree, terms: Terms) -> Vec<Obstacle> {
-    file_identity::scanners(tree, terms).chain(open_listing(tree)).collect()
+pub fn fleeting_losses(tree: &Tree) -> Vec<Obstacle> {
+    file_identity::scanners(tree).chain(open_listing(tree)).collect()
 }

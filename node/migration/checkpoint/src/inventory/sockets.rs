@@ -1,6 +1,6 @@
 //! Carries socket options and multicast memberships. CRIU restores only a few of the options, and no membership.
 //!
-//! Invariant: only options of [`OPTIONS`], [`NEWER`] and [`TUNING`] are set, to values that need no capability.
+//! Invariant: only options of [`OPTIONS`], [`RARE`] and [`TUNING`] are set, to values that need no capability.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -53,9 +53,9 @@ const OPTIONS: Table = &[
     ]),
 ];
 
-/// The options that Godwit 0.1.0 ignores. Each is zero by default.
+/// The rarer options. Each is zero by default.
 #[rustfmt::skip]
-const NEWER: Table = &[
+const RARE: Table = &[
     (SOL_SOCKET, &[
         ("SO_WIFI_STATUS", 41), ("SO_NOFCS", 43), ("SO_LOCK_FILTER", 44), ("SO_TXTIME", 61), ("SO_TIMESTAMPING_NEW", 65),
         ("SO_RCVMARK", 75), ("SO_RCVPRIORITY", 82),
@@ -157,7 +157,7 @@ impl Settings {
             Some(value) if option.read(socket).as_ref() != Some(value) => option.write(socket, value),
             _ => Ok(()),
         };
-        for option in rows(OPTIONS).chain(rows(NEWER)) {
+        for option in rows(OPTIONS).chain(rows(RARE)) {
             repair(option).map_err(|errno| io::Error::other(format!("set {}: {errno}", option.1)))?;
         }
         for option in rows(TUNING) {
@@ -169,11 +169,6 @@ impl Settings {
         }
         self.groups.iter().try_for_each(|membership| membership.join(socket))
     }
-}
-
-/// The name of an option of the socket that a target with Godwit 0.1.0 would drop.
-pub(super) fn newer_option(socket: BorrowedFd<'_>) -> Option<&'static str> {
-    rows(NEWER).find(|option| option.read(socket).is_some_and(|value| is_set(&value))).map(|option| option.1)
 }
 
 fn rows(table: Table) -> impl Iterator<Item = SocketOption> {
@@ -259,7 +254,7 @@ impl Kind {
     fn defaults(self) -> Defaults {
         // The host may forbid ping sockets. Their defaults are UDP's.
         let fresh = self.open().or_else(|| Self([self.0[0], self.0[1], 0]).open());
-        let all = [OPTIONS, NEWER, TUNING].into_iter().flat_map(rows).filter(|option| self.has_level(option.0));
+        let all = [OPTIONS, RARE, TUNING].into_iter().flat_map(rows).filter(|option| self.has_level(option.0));
         // In an accepted connection the kernel uses the multicast fields for other things.
         let settable = all.filter(|option| !(self.is_stream() && option.1.contains("MULTICAST")));
         settable.map(|option| (option, fresh.as_ref().and_then(|fresh| option.read(fresh.as_fd())))).collect()

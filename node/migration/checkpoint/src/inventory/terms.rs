@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Terms {
-    /// The version of the state that Godwit carries beside CRIU's images.
+    /// The version of the state that Godwit carries beside CRIU's images. A site of 0.4.0 refuses some moves without it.
     pub repairs: u16,
     /// The level of Godwit's patches to CRIU; 0 for an unpatched one.
     pub criu_patches: u16,
@@ -21,11 +21,14 @@ pub struct Terms {
 }
 
 impl Terms {
-    /// The terms of Godwit 0.1.0, which announces none.
-    pub const RELEASED: Self = Self::new(0, 0);
-
     /// The terms of this release with its own CRIU.
     pub const NEWEST: Self = Self::new(2, 4);
+
+    /// The terms of this release with an unpatched CRIU.
+    pub const UNPATCHED: Self = Self::new(Self::NEWEST.repairs, 0);
+
+    /// As [`Self::UNPATCHED`].
+    pub const RELEASED: Self = Self::UNPATCHED;
 
     /// The terms of a site, for a move that is not forced.
     #[must_use]
@@ -47,17 +50,6 @@ impl Terms {
     #[must_use]
     pub const fn forced(self, is_forced: bool) -> Self {
         Self { is_forced, ..self }
-    }
-
-    /// Whether both sites have the repairs of Godwit 0.2.0.
-    #[must_use]
-    pub const fn has_repairs(self) -> bool {
-        self.repairs >= 1
-    }
-
-    /// Whether the target repairs the records of `s6-svscan` and its like.
-    pub(crate) const fn has_service_repairs(self) -> bool {
-        self.repairs >= 2
     }
 
     /// Whether CRIU copes with other machines: it restores without userfaultfd, dumps without the diag modules that a container does

@@ -63,8 +63,7 @@ impl Gate {
         self.policy.admit_devices(request, &deploy.options.host.device_needs(deploy.gpu))?;
         self.policy.admit_lan_address(request, deploy.options.network.lan_address)?;
         let limits = self.policy.admit(request, self.policy.demands(&deploy.options))?;
-        let (has_released_form, verifies_checkpoint) = (request.may_downgrade, request.verifies_checkpoint);
-        let limits = SiteLimits { has_released_form, verifies_checkpoint, ..limits };
+        let limits = SiteLimits { verifies_checkpoint: request.verifies_checkpoint, ..limits };
         let verdict = Arc::new(Verdict { deploy: deploy.clone(), limits });
         let mut admitted = self.admitted.lock();
         admitted.retain(|earlier| earlier.strong_count() > 0);

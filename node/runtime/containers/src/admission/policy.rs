@@ -185,8 +185,6 @@ pub struct Request {
     pub lacks_operator: bool,
     /// The image of a service, which this site would look up by name.
     pub service_image: Option<ServiceImage>,
-    /// Whether the mesh's rules let this site go back to an earlier release, which must then be able to read the container.
-    pub may_downgrade: bool,
     /// Whether its checkpoint comes from a site whose checkpoints this site verifies.
     pub verifies_checkpoint: bool,
 }
@@ -204,7 +202,6 @@ impl From<Asker> for Request {
             former: FormerGrants::default(),
             lacks_operator: false,
             service_image: None,
-            may_downgrade: false,
             verifies_checkpoint: false,
         }
     }
@@ -230,8 +227,6 @@ pub struct SiteLimits {
     pub ulimits: BTreeMap<String, u64>,
     /// Whether restored threads may have neither a real-time policy nor a negative nice value.
     pub is_unprioritised: bool,
-    /// Whether the engine must store the container as earlier releases do.
-    pub has_released_form: bool,
     /// Whether the checkpoint with which it arrives must pass the verifier.
     pub verifies_checkpoint: bool,
 }

@@ -79,7 +79,7 @@ impl Containers {
 
         let frozen = async {
             let captured = freeze.capture(job).await?;
-            let stdio = captured.stdio.clone().under(terms);
+            let stdio = captured.stdio.clone();
             let stop_ms = freeze.complete_images(captured, precopy).await?;
             freeze.complete_checkpoint(unsent, stdio, stop_ms).await
         };
@@ -261,14 +261,7 @@ impl Freeze<'_> {
         captured: Captured,
         survey: ConnectionSurvey,
     ) -> Result<Captured, ErrorKind> {
-        let losses = if survey.is_empty() {
-            Vec::new()
-        } else if self.terms.has_repairs() {
-            self.take_connections(captured.init).await?
-        } else {
-            tracing::warn!(container = %self.deploy.container, "the target is too old for connections that are opening or closing");
-            survey.losses()
-        };
+        let losses = if survey.is_empty() { Vec::new() } else { self.take_connections(captured.init).await? };
         preflight::refuse_losses(losses, self.terms).map(|()| captured)
     }
 
@@ -366,7 +359,7 @@ impl DumpJob {
             let tree = Tree::of(init.pid)?;
             // Since the preflight it may have created a file in a tmpfs.
             still_left_out(&bundle, init, &external)?;
-            preflight::refuse_losses(fleeting_losses(&tree, terms), terms)?;
+            preflight::refuse_losses(fleeting_losses(&tree), terms)?;
             Ok::<_, ErrorKind>(ConnectionSurvey::of(&tree)?)
         });
         let carried = Carried::take(&Tree::of(init.pid)?, &mut databases)?;
@@ -378,7 +371,7 @@ impl DumpJob {
             }
         }
         let survey = surveying.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
-        Ok((Captured { init, stdio: Stdio::new(stdio, carried.has_databases()), output, rehearsal, started }, survey))
+        Ok((Captured { init, stdio: Stdio::new(stdio), output, rehearsal, started }, survey))
     }
 }
 

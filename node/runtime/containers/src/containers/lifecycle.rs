@@ -368,14 +368,14 @@ impl Containers {
         let foreign = found.foreign_processes(&self.engine);
         // Else all of it would travel first, again and again.
         preflight::refuse(Vec::from_iter(self.hook_mount(container, &found)))?;
-        let has_databases = on_thread(move || {
+        on_thread(move || {
             if deploy.options.host.hooks.before_move.is_empty() {
-                return Ok(!preflight::refuse_under(Init::of(pid)?, &deploy, terms, &foreign)?.is_empty());
+                return preflight::refuse_under(Init::of(pid)?, &deploy, terms, &foreign).map(drop);
             }
             // The hook may end any obstacle in a process.
-            let (mut found, databases) = preflight::find_obstacles(Init::of(pid)?, &deploy, &foreign)?;
+            let (mut found, _) = preflight::find_obstacles(Init::of(pid)?, &deploy, &foreign)?;
             found.retain(|obstacle| obstacle.process.is_none() && !obstacle.may_pass);
-            preflight::refuse(found).map(|()| !databases.is_empty())
+            preflight::refuse(found)
         })
         .await?;
         let description = self.measure_sizes(&found).await?;
@@ -384,7 +384,7 @@ impl Containers {
         NeedsBook(&self.config).send(container, &dir).await?;
         let engine = self.engine.clone();
         on_thread(move || {
-            spec_dir::write_stdio(&dir, &Stdio::new(engine.stdio(&found)?, has_databases).under(terms))?;
+            spec_dir::write_stdio(&dir, &Stdio::new(engine.stdio(&found)?))?;
             tmpfs::announce(&mounts, 1 + found.volumes.len(), &dir)
         })
         .await?;

@@ -234,11 +234,7 @@ impl MigrationOps for Containers {
     }
 
     fn send_precopy(&self, container: ContainerId, mode: Mode) -> Answer<'_, UnixStream> {
-        Box::pin(within("send the memory of", Some(container), QUICK, self.start_precopy(container, mode, false)))
-    }
-
-    fn send_patching_precopy(&self, container: ContainerId, mode: Mode) -> Answer<'_, UnixStream> {
-        Box::pin(within("send the memory of", Some(container), QUICK, self.start_precopy(container, mode, true)))
+        Box::pin(within("send the memory of", Some(container), QUICK, self.start_precopy(container, mode)))
     }
 
     fn memory_progress(&self, container: ContainerId) -> Answer<'_, Option<(u64, u64)>> {
@@ -246,18 +242,13 @@ impl MigrationOps for Containers {
         Box::pin(std::future::ready(Ok(self.precopy_progress(container).or_else(arriving))))
     }
 
-    fn begin_precopy(&self, container: ContainerId, dir: PathBuf, source: PathBuf, warm: bool) -> Answer<'_, ()> {
-        let begin = self.begin_memory(container, dir, source, warm);
+    fn begin_precopy(&self, container: ContainerId, dir: PathBuf, source: PathBuf) -> Answer<'_, ()> {
+        let begin = self.begin_memory(container, dir, source);
         Box::pin(within("receive the memory of", Some(container), QUICK, begin))
     }
 
     fn receive_precopy(&self, container: ContainerId, source: PathBuf) -> Answer<'_, ()> {
-        let receive = self.receive_memory(container, source, false);
-        Box::pin(within("receive the memory of", Some(container), TRANSFER, receive))
-    }
-
-    fn receive_warm_precopy(&self, container: ContainerId, source: PathBuf) -> Answer<'_, ()> {
-        let receive = self.receive_memory(container, source, true);
+        let receive = self.receive_memory(container, source);
         Box::pin(within("receive the memory of", Some(container), TRANSFER, receive))
     }
 

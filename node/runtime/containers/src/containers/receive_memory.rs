@@ -33,31 +33,25 @@ impl Containers {
         container: ContainerId,
         dir: PathBuf,
         source: PathBuf,
-        accepts_warm: bool,
     ) -> Result<(), ErrorKind> {
         self.end_early_memory(container).await?;
         let (deploy, warm) = (self.as_admitted(Spec::read(&dir, container)?.deploy), self.warm.clone());
         if deploy.kind == Kind::Stateful {
-            let receiver = on_thread(move || connect(&deploy, &source, accepts_warm.then_some(&warm))).await?;
+            let receiver = on_thread(move || connect(&deploy, &source, &warm)).await?;
             self.early_precopies().insert(container, receiver);
         }
         Ok(())
     }
 
     /// Receives pre-copied memory until the source says that more rounds would gain nothing, and goes on receiving until the
-    /// restore. Offers the source the warm pages if it `accepts_warm` ones.
-    pub(super) async fn receive_memory(
-        &self,
-        container: ContainerId,
-        source: PathBuf,
-        accepts_warm: bool,
-    ) -> Result<(), ErrorKind> {
+    /// restore. Offers the source the warm pages.
+    pub(super) async fn receive_memory(&self, container: ContainerId, source: PathBuf) -> Result<(), ErrorKind> {
         // A stateless container does not wait.
         let Some(pending) = self.pending_start(container).await? else { return Ok(()) };
         let deploy = self.as_admitted(self.expect(container).await?.spec()?.deploy);
         let (early, warm) = (self.early_precopies().remove(&container), self.warm.clone());
         on_thread(move || {
-            let receiver = early.map_or_else(|| connect(&deploy, &source, accepts_warm.then_some(&warm)), Ok)?;
+            let receiver = early.map_or_else(|| connect(&deploy, &source, &warm), Ok)?;
             let settled = receiver.wait(scaled(PRECOPY));
             if receiver.lacks_room() {
                 return Err(ErrorKind::io("keep the pages from", &source)(std::io::ErrorKind::OutOfMemory.into()));
@@ -92,11 +86,11 @@ impl Containers {
 }
 
 /// Opens the stream, and offers the source the pages that `warm` has of the container.
-fn connect(deploy: &Deploy, source: &Path, warm: Option<&WarmStore>) -> Result<Receiver, ErrorKind> {
+fn connect(deploy: &Deploy, source: &Path, warm: &WarmStore) -> Result<Receiver, ErrorKind> {
     let container = deploy.container;
     let stream = UnixStream::connect(source).map_err(ErrorKind::io("connect to", source))?;
     let connection = Connection::unix(stream).map_err(ErrorKind::io("share", source))?;
-    let pages = warm.and_then(|warm| warm.take_pages(container));
+    let pages = warm.take_pages(container);
     tracing::debug!(%container, bytes = pages.as_ref().map_or(0, WarmPages::bytes), "warm.offered");
     let limits = Limits { bytes: deploy.memory_bound().0, patience: scaled(LAST_PAGES) };
     Ok(Receiver::start_guarded(connection, limits, pages, has_spare_memory)?)

@@ -51,12 +51,7 @@ impl FreezeRecord {
 
 impl Containers {
     /// A stream on which the memory of a running container is pre-copied, in place of an earlier one.
-    pub(super) async fn start_precopy(
-        &self,
-        container: ContainerId,
-        mode: Mode,
-        has_patches: bool,
-    ) -> Result<UnixStream, ErrorKind> {
+    pub(super) async fn start_precopy(&self, container: ContainerId, mode: Mode) -> Result<UnixStream, ErrorKind> {
         let found = self.expect(container).await?;
         if self.is_frozen(container) {
             return Err(ErrorKind::Frozen);
@@ -66,7 +61,7 @@ impl Containers {
         let ahead = move || {
             // Its end takes a while.
             drop(earlier);
-            dump::start_precopy_with(Init::of(pid)?, mode, has_patches)
+            dump::start_precopy(Init::of(pid)?, mode)
         };
         let (stream, sender) = on_thread(ahead).await?;
         self.precopies().insert(container, Precopy::Running(sender));

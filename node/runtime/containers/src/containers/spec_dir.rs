@@ -65,23 +65,19 @@ const STDIO: &str = "stdio.json";
 #[serde(untagged)]
 pub(super) enum Stdio {
     Plain([String; 3]),
-    /// The first release cannot read this form, and so refuses a container whose SQLite databases it would damage.
+    /// Only stored checkpoints have this form.
     WithDatabases {
         streams: [String; 3],
     },
-    /// Neither release can read this form, so a target that has gone back to one since its announcement refuses the container.
+    /// The form that a source writes for a running container.
     WithRepairs {
         repaired_streams: [String; 3],
     },
 }
 
 impl Stdio {
-    pub fn new(streams: [String; 3], has_databases: bool) -> Self {
-        if has_databases { Self::WithDatabases { streams } } else { Self::Plain(streams) }
-    }
-
-    pub fn under(self, terms: Terms) -> Self {
-        if terms.has_repairs() { Self::WithRepairs { repaired_streams: self.streams() } } else { self }
+    pub const fn new(repaired_streams: [String; 3]) -> Self {
+        Self::WithRepairs { repaired_streams }
     }
 
     pub fn streams(self) -> [String; 3] {
@@ -110,11 +106,11 @@ pub fn write_terms(dir: &Path, terms: Terms) -> Result<(), ErrorKind> {
     write_json(&dir.join(TERMS), &terms)
 }
 
-/// The terms of a handoff. An earlier release writes none, and moves whatever CRIU can dump.
+/// The terms of a handoff. A stored checkpoint without any holds whatever CRIU could dump.
 pub fn read_terms(dir: &Path) -> Result<Terms, ErrorKind> {
     let path = dir.join(TERMS);
     match read_at_most(&path, JSON_MAX).and_then(|json| Ok(serde_json::from_slice(&json)?)) {
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Terms::RELEASED.forced(true)),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Terms::new(0, 0).forced(true)),
         read => read.map_err(ErrorKind::io("read", &path)),
     }
 }

@@ -18,13 +18,13 @@ use crate::migration::file_sync::tmpfs::IncomingTmpfs;
 use crate::{ErrorKind, State};
 
 impl Containers {
-    /// None if the target expects them in CRIU's images.
+    /// None if the container has ended, or was not described to a target, which then expects them in CRIU's images.
     pub(super) async fn synced_tmpfs(
         &self,
         container: ContainerId,
         found: &Container,
     ) -> Result<Vec<SyncedTmpfs>, ErrorKind> {
-        if !self.terms_of(container).has_repairs() || matches!(found.state, State::Ended { .. }) {
+        if !self.agreed().contains_key(&container) || matches!(found.state, State::Ended { .. }) {
             return Ok(Vec::new());
         }
         let (engine, found) = (self.engine.clone(), found.clone());

@@ -296,15 +296,6 @@ fn tasks(init: Init) -> Result<Vec<(i32, i32)>, ErrorKind> {
 /// # Errors
 /// [`ErrorKind::Ahead`].
 pub fn start_precopy(init: Init, mode: Mode) -> Result<(UnixStream, precopy::Sender), ErrorKind> {
-    start_precopy_with(init, mode, false)
-}
-
-/// As [`start_precopy`]. With `has_patches` only the changed parts of a page are sent again.
-pub(crate) fn start_precopy_with(
-    init: Init,
-    mode: Mode,
-    has_patches: bool,
-) -> Result<(UnixStream, precopy::Sender), ErrorKind> {
     let root = i32::try_from(init.pid).map_err(|_| ErrorKind::NotRunning)?;
     let (ours, theirs) =
         UnixStream::pair().map_err(ErrorKind::io("create a socket for pages of", Path::new("/proc")))?;
@@ -313,8 +304,7 @@ pub(crate) fn start_precopy_with(
     // An offer ahead of time may wait for minutes. The rate is bounded, and the handoff's timeouts bound the time.
     let (compares, extra_bytes) = (mode.completes_before_resume(), u64::MAX);
     let options = precopy::Options { compares, extra_bytes, ..precopy::Options::default() };
-    let start = if has_patches { precopy::Sender::start_patching } else { precopy::Sender::start };
-    Ok((ours, start(root, connection, options)?))
+    Ok((ours, precopy::Sender::start_patching(root, connection, options)?))
 }
 
 /// The pipes by which a container's output and errors go to its engine, of these standard streams, as far as one of its

@@ -26,7 +26,7 @@ use godwit_protocol::bounded::Text;
 use godwit_protocol::device::DeviceNeeds;
 use godwit_protocol::hosting::{DefinedBy, Hosting};
 use godwit_protocol::operator::{Home, Mandate};
-use godwit_protocol::version::{RECOVERY_RULES, TAGGED_RULES};
+use godwit_protocol::version::TAGGED_RULES;
 use godwit_protocol::{ContainerId, OperatorId, Signed, SiteId};
 pub(super) use inherited::Inherited;
 use serde::{Deserialize, Serialize};
@@ -143,7 +143,7 @@ impl Admission {
         wanted: &godwit_containers::Deploy,
     ) -> Result<(Admitted, Attributes), Refusal> {
         let request = self.request_for_new(way, deploy)?;
-        let (admitted, mut attributes) = (self.pass(request.clone(), wanted)?, Attributes::default());
+        let (admitted, mut attributes) = (self.gate.admit(&request, wanted)?, Attributes::default());
         if self.state.rules() >= TAGGED_RULES {
             let privileges = self.gate.policy().demands(&wanted.options).privileges;
             attributes = attributes.with(&AdmittedAs { asker: request.asker, privileges });
@@ -197,7 +197,7 @@ impl Admission {
         }
         let verifies_checkpoint =
             source.is_some_and(|site| *site != self.me && self.hosting.verifies(self.operator_of(site)));
-        self.pass(Request { verifies_checkpoint, ..self.request(way)? }, deploy)
+        self.gate.admit(&Request { verifies_checkpoint, ..self.request(way)? }, deploy)
     }
 
     /// Checks that this site restores the memory in a checkpoint which that site has written.
@@ -273,10 +273,6 @@ impl Admission {
     pub fn is_admins(&self, container: &ContainerId) -> bool {
         let members = self.state.group_members(container);
         members.iter().filter_map(|member| self.admitted_as(member)).any(|recorded| recorded.asker == Asker::Admin)
-    }
-
-    fn pass(&self, request: Request, deploy: &godwit_containers::Deploy) -> Result<Admitted, Refusal> {
-        self.gate.admit(&Request { may_downgrade: self.state.rules() < RECOVERY_RULES, ..request }, deploy)
     }
 
     fn admitted_as(&self, container: &ContainerId) -> Option<AdmittedAs> {

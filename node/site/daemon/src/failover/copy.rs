@@ -24,6 +24,7 @@ use godwit_layer::SessionError;
 use godwit_ledger::block::Height;
 use godwit_ledger::failover::{Copied, CopyOrder, Input};
 use godwit_net::{OnCut, Protocol, Transfer};
+use godwit_options::clock::now;
 use godwit_options::error::chain;
 use godwit_os::deadline::scaled;
 use godwit_protocol::protection::{Checkpoint, Content, Recovery};

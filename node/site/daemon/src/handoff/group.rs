@@ -19,7 +19,7 @@ use godwit_protocol::{Bytes, ContainerId, Hash, ImageId, Millis, OfferId, SiteId
 use tracing::warn;
 
 use super::context::{Context, Failure, make};
-use super::streams::{Sending, Which};
+use super::streams::Which;
 use super::target::RESUME_TRIES;
 use super::{Order, Preparation, Step};
 
@@ -80,7 +80,7 @@ impl<'a> GroupTask<'a> {
             warn!(offer = %offer.short(), %failure, "cannot open the page streams to the source");
         }
         match *step {
-            Step::Serve { target, sending, terms, files } => self.serve(target, sending, terms, files).await,
+            Step::Serve { target, mode, terms, files } => self.serve(target, mode, terms, files).await,
             Step::Prepare(ref preparation) => self.prepare(preparation).await,
             Step::Freeze { target, mode, max_downtime } => self.freeze(target, mode, max_downtime).await,
             Step::Fetch { source, root } => context.fetch(offer, source, root).await,
@@ -131,9 +131,9 @@ impl<'a> GroupTask<'a> {
         })
     }
 
-    fn offer_streams(&self, sending: Sending) {
+    fn offer_streams(&self, mode: Mode) {
         for member in &self.members {
-            self.context.leaving.insert_as(member.transfer, self.offer, member.container, sending);
+            self.context.leaving.insert_as(member.transfer, self.offer, member.container, mode);
         }
     }
 
@@ -149,7 +149,7 @@ impl<'a> GroupTask<'a> {
     async fn serve(
         &self,
         target: SiteId,
-        sending: Sending,
+        mode: Mode,
         terms: Terms,
         files: Option<FilePlan>,
     ) -> Result<Outcome, Failure> {
@@ -160,7 +160,7 @@ impl<'a> GroupTask<'a> {
             context.begin_attempt(self.offer, one.container, &one.dir, terms, files).await?;
         }
         context.runtime.group_step(GroupStep::Describe, paths).await?;
-        self.offer_streams(sending);
+        self.offer_streams(mode);
         context.publish(self.offer, Part::Spec, dir, target).await.map(|_| Outcome::Serving)
     }
 
@@ -187,9 +187,8 @@ impl<'a> GroupTask<'a> {
             guest.measure().await;
             guest.admit(0).await?;
         }
-        let is_warm = preparation.accepts_warm_pages;
         let received = join_all(self.members.iter().zip(&precopies).filter_map(|(member, precopy)| {
-            Some(context.receive_ahead(offer, member.container, precopy.as_ref()?.0.clone(), is_warm))
+            Some(context.receive_ahead(offer, member.container, precopy.as_ref()?.0.clone()))
         }));
         first_error(received.await)?;
         let share = preparation.unasked.map(|bytes| Bytes(bytes.0 / self.members.len() as u64));
@@ -214,7 +213,7 @@ impl<'a> GroupTask<'a> {
         let (freeze, collect) =
             self.step(GroupStep::Freeze).await?.map_or((Millis(0), Millis(0)), |it| (it.stop_ms, it.copy_ms));
         turn.end_after(Duration::from_millis(freeze.0) * super::source::RESTORE_IN_DUMPS);
-        self.offer_streams(Sending { mode, has_patches: false });
+        self.offer_streams(mode);
         context.publish_checkpoint(self.offer, target, freeze, collect).await
     }
 

@@ -41,7 +41,6 @@ use godwit_protocol::record::bid::Reason;
 use godwit_protocol::{ContainerId, ImageId, OfferId, SiteId};
 use image_store::Images;
 pub(super) use order::{Guard, Incoming, Order, Permit, Preparation, Step};
-pub(super) use streams::Sending;
 use tokio::sync::mpsc;
 use tracing::{info, warn};
 
@@ -281,8 +280,8 @@ impl Context {
             return group.perform(&order.step).await;
         }
         match order.step {
-            Step::Serve { target, sending, terms, files } => {
-                self.serve(offer, container, sending, terms, files, target).await
+            Step::Serve { target, mode, terms, files } => {
+                self.serve(offer, container, mode, terms, files, target).await
             }
             Step::Prepare(ref preparation) => self.prepare(offer, container, preparation).await,
             Step::Freeze { target, mode, max_downtime } => {

@@ -11,7 +11,6 @@ use godwit_protocol::handoff::Task;
 use godwit_protocol::{Bytes, ContainerId, Hash, ImageId, Millis, SiteId};
 
 use super::arrival::Arrival;
-use super::streams::Sending;
 use crate::context::OwedProof;
 use crate::disk::GuestDisk;
 
@@ -32,7 +31,7 @@ pub(crate) enum Step {
     /// `terms` are those that both sites support.
     Serve {
         target: SiteId,
-        sending: Sending,
+        mode: Mode,
         terms: Terms,
         files: Option<FilePlan>,
     },
@@ -88,8 +87,6 @@ pub(crate) struct Preparation {
     pub needs: Option<godwit_protocol::machine::ProcessNeeds>,
     /// The terms that this site supports.
     pub terms: Terms,
-    /// Whether the source can skip pages that this site's warm copy has.
-    pub accepts_warm_pages: bool,
     /// The dirty memory that the source is to send behind its `Yield`, if the handoff may be early.
     pub unasked: Option<Bytes>,
     /// The plan that the source must send, if the container moves as files.

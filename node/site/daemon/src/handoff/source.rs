@@ -13,7 +13,6 @@ use godwit_protocol::handoff::Outcome;
 use godwit_protocol::{ContainerId, Millis, OfferId, SiteId};
 
 use super::context::{Context, Failure, make, remove};
-use super::streams::Sending;
 
 /// The approximate time to send, commit and restore a checkpoint, as a multiple of the time to dump it.
 pub(super) const RESTORE_IN_DUMPS: u32 = 3;
@@ -24,7 +23,7 @@ impl Context {
         &self,
         offer: OfferId,
         container: ContainerId,
-        sending: Sending,
+        mode: Mode,
         terms: Terms,
         files: Option<FilePlan>,
         target: SiteId,
@@ -32,7 +31,7 @@ impl Context {
         let spec = self.disk(offer, "spec");
         self.begin_attempt(offer, container, &spec, terms, files).await?;
         self.runtime.describe(container, spec.clone()).await?;
-        self.leaving.insert(offer, container, sending);
+        self.leaving.insert(offer, container, mode);
         self.publish(offer, Part::Spec, spec, target).await?;
         Ok(Outcome::Serving)
     }
@@ -86,7 +85,7 @@ impl Context {
             turn.end_after(Duration::from_millis(frozen.stop_ms.0) * RESTORE_IN_DUMPS);
             (frozen.stop_ms, frozen.copy_ms)
         };
-        self.leaving.insert(offer, container, Sending { mode, has_patches: false });
+        self.leaving.insert(offer, container, mode);
         self.publish_checkpoint(offer, target, freeze, copy).await
     }
 

@@ -77,14 +77,6 @@ impl Which {
     }
 }
 
-/// How a leaving container's memory is sent.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Sending {
-    pub mode: Mode,
-    /// Whether the target accepts the changed parts of a page in place of the page.
-    pub has_patches: bool,
-}
-
 /// The containers that are leaving this site, with their migration modes, by offer.
 #[derive(Clone, Default)]
 pub struct Leaving(Arc<Mutex<BTreeMap<OfferId, Departure>>>);
@@ -93,7 +85,7 @@ pub struct Leaving(Arc<Mutex<BTreeMap<OfferId, Departure>>>);
 struct Departure {
     offer: OfferId,
     container: ContainerId,
-    sending: Sending,
+    mode: Mode,
     /// The bytes of its files, and of its memory's frames, that were sent.
     sent: Arc<[AtomicU64; 2]>,
     /// Cancels the open streams to the handoff's target.
@@ -104,14 +96,14 @@ struct Departure {
 
 impl Leaving {
     /// Lets the offer's target stream the container's memory and files. A repeated call leaves open streams running.
-    pub fn insert(&self, offer: OfferId, container: ContainerId, sending: Sending) {
-        self.insert_as(offer, offer, container, sending);
+    pub fn insert(&self, offer: OfferId, container: ContainerId, mode: Mode) {
+        self.insert_as(offer, offer, container, mode);
     }
 
     /// As [`Self::insert`], for streams that name `id` in place of the offer.
-    pub fn insert_as(&self, id: OfferId, offer: OfferId, container: ContainerId, sending: Sending) {
+    pub fn insert_as(&self, id: OfferId, offer: OfferId, container: ContainerId, mode: Mode) {
         let (sent, end, yielded) = Default::default();
-        self.0.lock().entry(id).or_insert(Departure { offer, container, sending, sent, end, yielded });
+        self.0.lock().entry(id).or_insert(Departure { offer, container, mode, sent, end, yielded });
     }
 
     /// Serves the streams that wait for an offer's `Yield`.
@@ -176,13 +168,12 @@ async fn serve_one(
     };
     // Get the token before checking access, so that a winner that is replaced in between holds its own attempt's token.
     let departure = leaving.get(offer).filter(|it| parts.offers(&PartKey { offer: it.offer, part }, site));
-    let Some(Departure { offer, container, sending, sent, end, yielded }) = departure else {
+    let Some(Departure { offer, container, mode, sent, end, yielded }) = departure else {
         refusals.refuse(site, Refusal::NotOffered);
         return Ok(());
     };
     let memory = match which {
-        Which::Ahead if sending.has_patches => runtime.send_patching_precopy(container, sending.mode).await,
-        Which::Ahead => runtime.send_precopy(container, sending.mode).await,
+        Which::Ahead => runtime.send_precopy(container, mode).await,
         Which::Late if kind == BEHIND_YIELD => {
             let bytes = timeout(scaled(OPENING), stream.read_u64()).await??;
             let Some(()) = end.run_until_cancelled(yielded.cancelled()).await else { return Ok(()) };

@@ -58,7 +58,7 @@ impl Context {
             }
         }
         if let Some((socket, _bridge)) = precopy {
-            self.receive_ahead(offer, container, socket, preparation.accepts_warm_pages).await?;
+            self.receive_ahead(offer, container, socket).await?;
         }
         self.bridge_with(offer, source, preparation.unasked)?;
         self.expect_checkpoint(offer, source);
@@ -128,10 +128,7 @@ impl Context {
         let has_precopy = preparation.mode.uses_precopy() && preparation.files.is_none();
         let precopy = has_precopy.then(|| self.open(offer, preparation.source, Which::Ahead, None)).transpose()?;
         if let Some((socket, _)) = &precopy
-            && let Err(error) = self
-                .runtime
-                .begin_precopy(container, dir.to_owned(), socket.clone(), preparation.accepts_warm_pages)
-                .await
+            && let Err(error) = self.runtime.begin_precopy(container, dir.to_owned(), socket.clone()).await
         {
             info!(offer = %offer.short(), error = chain(&error), "cannot start the pre-copy before the container is created");
         }
@@ -173,13 +170,8 @@ impl Context {
         offer: OfferId,
         container: ContainerId,
         ahead: PathBuf,
-        accepts_warm_pages: bool,
     ) -> Result<(), Failure> {
-        let receive = if accepts_warm_pages {
-            self.runtime.receive_warm_precopy(container, ahead)
-        } else {
-            self.runtime.receive_precopy(container, ahead)
-        };
+        let receive = self.runtime.receive_precopy(container, ahead);
         if let Err(error) = self.unless_ended(offer, receive).await? {
             // Post-copy would have the container killed here.
             if error.cause.is_out_of_memory() {

@@ -10,7 +10,7 @@ const REPAIRS: &str = "repairs";
 const CRIU_PATCHES: &str = "criu-patches";
 const VERIFIER: &str = "verifier";
 
-/// Adds a site's terms to its streams. No handoff needs them, so releases that lack them still bid.
+/// Adds a site's terms to its streams. A site of 0.4.0 refuses some moves to a site that lacks them.
 pub fn announce(streams: Streams, own: Terms, verification: Verification) -> Streams {
     let versions = |(name, newest)| StreamVersions { name: Text::clipped(name), oldest: 0, newest, handoff: false };
     let added =

@@ -162,7 +162,7 @@ async fn the_next_target_does_not_wait_for_the_image_that_the_last_one_lacked_an
     let ([last, next], image) = ([4, 5].map(|n| SiteId([n; 32])), ImageId(Sha256::digest(CONFIGURATION).into()));
     tasks.serve_image(CONTAINER, OFFER, image, last);
     soon(asked.notified()).await;
-    let step = Step::Serve { target: next, sending: Sending::default(), terms: Terms::RELEASED, files: None };
+    let step = Step::Serve { target: next, mode: Mode::default(), terms: Terms::UNPATCHED, files: None };
     tasks.start(order(Action::Serve { target: next }, step));
     soon(asked.notified()).await;
     tasks.serve_image(CONTAINER, OFFER, image, next);
@@ -204,7 +204,7 @@ async fn a_target_gets_nothing_more_of_a_container_once_the_handoff_is_over() {
     let (spec, socket) = (root.path().join("spec"), root.path().join("socket"));
     std::fs::create_dir(&spec).unwrap();
     std::fs::write(spec.join("spec.json"), "{}").unwrap();
-    tasks.context.leaving.insert(OFFER, CONTAINER, Sending::default());
+    tasks.context.leaving.insert(OFFER, CONTAINER, Mode::default());
     tasks.context.publish(OFFER, Part::Spec, spec, target.net.site()).await.unwrap();
 
     // The target never closes its end of the stream.

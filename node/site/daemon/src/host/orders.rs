@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use godwit_checkpoint::inventory::Terms;
 use godwit_containers::containers::FilePlan;
-use godwit_net::Protocol;
 use godwit_options::clock::now;
 use godwit_protocol::container::{Kind, Mode};
 use godwit_protocol::device::{BidDevices, MoveWay};
@@ -12,10 +11,10 @@ use godwit_protocol::handoff::files::FileMove;
 use godwit_protocol::handoff::{Action, Task};
 use godwit_protocol::record::offer::OfferReason;
 use godwit_protocol::returns::Returning;
-use godwit_protocol::version::{FILE_RULES, RELEASE_5_RULES, Software, Streams};
+use godwit_protocol::version::{FILE_RULES, RELEASE_5_RULES, Software};
 use godwit_protocol::{ContainerId, Millis, SiteId};
 
-use crate::handoff::{Arrival, Guard, Incoming, Order, Preparation, Sending, Step, image_transfer, terms};
+use crate::handoff::{Arrival, Guard, Incoming, Order, Preparation, Step, image_transfer, terms};
 use crate::loop_core::LoopCore;
 
 /// The order for a task that the site state machine has just requested.
@@ -28,13 +27,7 @@ pub(super) fn of(core: &LoopCore, task: &Task, guard: Arc<dyn Guard>) -> Order {
     let step = match task.action {
         Action::Serve { target } => {
             let mode = core.site.mode_towards(&target, mode);
-            let sending = Sending { mode, has_patches: Protocol::accepts_page_patches(&streams_of(core, &target)) };
-            Step::Serve {
-                target,
-                sending,
-                terms: terms_with(core, &target, task),
-                files: file_plan(core, task, &target),
-            }
+            Step::Serve { target, mode, terms: terms_with(core, &target, task), files: file_plan(core, task, &target) }
         }
         Action::Prepare { source } => Step::Prepare(preparation(core, task, source, mode)),
         Action::Freeze { target } => {
@@ -79,17 +72,11 @@ fn preparation(core: &LoopCore, task: &Task, source: SiteId, mode: Mode) -> Prep
         mode: core.site.mode_towards(&context.me, mode),
         needs: core.site.arriving_needs(&task.offer),
         terms: context.terms,
-        accepts_warm_pages: Protocol::accepts_warm_pages(&streams_of(core, &source)),
         unasked: core.site.unasked_bytes(now(), &task.offer),
         files: file_plan(core, task, &context.me),
         keeps_architecture: is_stateful(core, task) && state.protected(&task.container).is_some(),
         members,
     }
-}
-
-/// The versions of the streams that a site has announced.
-fn streams_of(core: &LoopCore, site: &SiteId) -> Streams {
-    core.site.announced(now(), site).and_then(|attributes| attributes.get()).unwrap_or_default()
 }
 
 fn is_stateful(core: &LoopCore, task: &Task) -> bool {

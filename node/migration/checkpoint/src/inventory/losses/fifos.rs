@@ -116,7 +116,7 @@ pub(super) mod tests {
         let mut child = python.current_dir(&directory).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
         BufReader::new(child.stdout.as_mut().unwrap()).lines().next().unwrap().unwrap();
         let tree = Tree::of(child.id()).unwrap();
-        let found = [Terms::RELEASED, Terms::NEWEST].map(|terms| losses(&tree, terms).len());
+        let found = [Terms::UNPATCHED, Terms::NEWEST].map(|terms| losses(&tree, terms).len());
         child.wait().unwrap();
         found
     }

@@ -1,9 +1,8 @@
 //! Names the programs that know files by device and inode, which a move changes.
 
-use super::NEEDS_REPAIRS;
 use crate::criu::Tree;
 use crate::inventory::services::{Services, Unknown};
-use crate::inventory::{Obstacle, Terms, descriptors, program_of};
+use crate::inventory::{Obstacle, descriptors, program_of};
 
 const KNOWS_SERVICES: &str = "knows its services by inode, and would start them again";
 
@@ -34,14 +33,13 @@ pub(super) fn losses(tree: &Tree) -> Vec<Obstacle> {
 }
 
 /// The scanners of services whose records cannot be carried now.
-pub(super) fn scanners(tree: &Tree, terms: Terms) -> impl Iterator<Item = Obstacle> {
+pub(super) fn scanners(tree: &Tree) -> impl Iterator<Item = Obstacle> {
     let is_scanner = |pid: &u32| program_of(*pid).is_some_and(|(name, _)| Services::is_scanner(&name));
-    tree.pids().filter(is_scanner).filter_map(move |pid| scanner_loss(tree, pid, terms))
+    tree.pids().filter(is_scanner).filter_map(move |pid| scanner_loss(tree, pid))
 }
 
-fn scanner_loss(tree: &Tree, pid: u32, terms: Terms) -> Option<Obstacle> {
+fn scanner_loss(tree: &Tree, pid: u32) -> Option<Obstacle> {
     match Services::of(tree, pid) {
-        _ if !terms.has_service_repairs() => Some(Obstacle::of(pid, KNOWS_SERVICES, NEEDS_REPAIRS)),
         Ok(_) => None,
         Err(Unknown::Supervisor) => {
             let object = "is starting or ending a supervisor, and would start its service again";

@@ -7,12 +7,12 @@ use std::os::fd::{AsFd, OwnedFd};
 use libc::{IPPROTO_IP, IPPROTO_IPV6, SOL_SOCKET, c_int};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
-use super::{NEEDS_PATCHES, NEEDS_REPAIRS};
+use super::NEEDS_PATCHES;
 use crate::criu::Tree;
 use crate::dirty::target::status_line;
 use crate::inventory::connections::has_queued_errors;
 use crate::inventory::descriptors::{self, Descriptor, field};
-use crate::inventory::{Obstacle, ObstacleKind, Remedy, Terms, segments, sockets, timerfd};
+use crate::inventory::{Obstacle, ObstacleKind, Remedy, Terms, sockets, timerfd};
 
 const TURN_OFF: Remedy<'static> = Remedy(ObstacleKind::Container, "turn that feature off, or use `migrate --force`");
 
@@ -37,9 +37,6 @@ pub(super) fn losses(tree: &Tree, terms: Terms) -> Vec<Obstacle> {
                 found.extend(one.duplicate().ok().and_then(|socket| in_socket(pid, &socket, terms)));
             }
         }
-    }
-    if !terms.has_repairs() && tree.pids().take(1).flat_map(segments::removed).any(|ids| !ids.is_empty()) {
-        found.push(Obstacle::of_container("has a removed System V segment, which would never be freed", NEEDS_REPAIRS));
     }
     found
 }
@@ -91,9 +88,6 @@ fn in_socket(pid: u32, socket: &OwnedFd, terms: Terms) -> Option<Obstacle> {
         return loss("has unread urgent data", Remedy::from("have it read them, or use `migrate --force`"))
             .map(Obstacle::passing);
     }
-    if let Some(name) = (!terms.has_repairs()).then(|| sockets::newer_option(socket.as_fd())).flatten() {
-        return loss(&format!("has a socket with {name}"), NEEDS_REPAIRS);
-    }
     let name = std::net::SocketAddr::try_from(rustix::net::getsockname(socket).ok()?).ok()?;
     if let Some((name, ..)) = PRIVILEGED.iter().find(|(_, level, option)| number(*level, *option) != 0) {
         return loss(&format!("has a socket with {name}"), TURN_OFF);
@@ -134,7 +128,7 @@ mod tests {
             ("c.timerfd_settime(c.timerfd_create(1, 0), 1, bytes(32), None)", [1, 0]),
             ("eventfd_write(eventfd(0), 1 << 32)", [1, 0]),
             ("c.personality(0x20000)", [1, 0]),
-            ("s = socket(); s.setsockopt(SOL_SOCKET, 44, 1)", [1, 0]),
+            ("s = socket(); s.setsockopt(SOL_SOCKET, 44, 1)", [0, 0]),
             ("s = socket(); s.setsockopt(IPPROTO_IP, IP_OPTIONS, bytes([1] * 4))", [1, 1]),
         ] {
             assert_eq!(counts(&format!("{libc}; {script}"), super::losses), wanted, "{script}");

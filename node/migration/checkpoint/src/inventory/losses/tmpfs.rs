@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use procfs::process::{MountInfo, Process};
 
-use super::{NEEDS_PATCHES, NEEDS_REPAIRS};
+use super::NEEDS_PATCHES;
 use crate::criu::Tree;
 use crate::inventory::{Obstacle, Terms, namespace};
 
@@ -21,13 +21,11 @@ pub(super) fn losses(tree: &Tree, terms: Terms) -> Vec<Obstacle> {
         }
         // A mount that shares its mount point is not synced, and moves by tar.
         let is_stacked = mounts.0.iter().filter(|other| other.mount_point == mount.mount_point).count() > 1;
-        let remedy = match terms.has_repairs() {
-            false => NEEDS_REPAIRS,
-            true if is_stacked && !terms.has_patches() => NEEDS_PATCHES,
-            true => return None,
-        };
+        if !is_stacked || terms.has_patches() {
+            return None;
+        }
         let file = find(pid, &mount.mount_point, |path, _| has_xattrs(path))?;
-        Some(Obstacle::of_container(format!("would lose the xattrs or ACL of {}", file.display()), remedy))
+        Some(Obstacle::of_container(format!("would lose the xattrs or ACL of {}", file.display()), NEEDS_PATCHES))
     };
     mounts.0.iter().filter(|mount| is_own(mount)).filter_map(loss).collect()
 }
@@ -72,8 +70,8 @@ mod tests {
 
     /// As root.
     #[test]
-    fn an_attribute_is_named_only_for_a_target_without_repairs_and_a_file_in_dev_always() {
-        let script = "mount -t tmpfs t /mnt; mount -t tmpfs t /dev; : >/mnt/kept; echo >/dev/kept; echo; read end";
+    fn an_attribute_is_named_only_on_a_stacked_mount_for_an_unpatched_criu_and_a_file_in_dev_always() {
+        let script = "mount -t tmpfs t /mnt; mount -t tmpfs t /mnt; mount -t tmpfs t /dev; : >/mnt/kept; echo >/dev/kept; echo; read end";
         let mut container = Command::new("unshare")
             .args(["--mount", "sh", "-euc", script])
             .stdin(Stdio::piped())
@@ -83,9 +81,9 @@ mod tests {
         BufReader::new(container.stdout.take().unwrap()).lines().next().unwrap().unwrap();
         let (tree, file) = (Tree::of(container.id()).unwrap(), format!("/proc/{}/root/mnt/kept", container.id()));
         let is_named = |terms, path| losses(&tree, terms).iter().any(|loss| loss.object.contains(path));
-        assert!(is_named(Terms::NEWEST, "/dev/kept") && !is_named(Terms::RELEASED, "/mnt/kept"));
+        assert!(is_named(Terms::NEWEST, "/dev/kept") && !is_named(Terms::UNPATCHED, "/mnt/kept"));
         rustix::fs::setxattr(file, "trusted.tag", b"1", rustix::fs::XattrFlags::empty()).unwrap();
-        assert!(is_named(Terms::RELEASED, "/mnt/kept") && !is_named(Terms::NEWEST, "/mnt/kept"));
+        assert!(is_named(Terms::UNPATCHED, "/mnt/kept") && !is_named(Terms::NEWEST, "/mnt/kept"));
         container.wait().unwrap();
     }
 }

@@ -115,7 +115,7 @@ impl Containers {
         let (terms, mounts) = (self.terms_of(container), self.synced_tmpfs(container, &found).await?);
         if found.state != State::Running {
             note_exit(member)?;
-        } else if !terms.has_repairs() {
+        } else if !self.agreed().contains_key(&container) {
             return Err(member.blame(
                 Obstacle::of_container("or its site was started during the handoff", "migrate it again").into(),
             ));
@@ -137,8 +137,7 @@ impl Containers {
         members.iter().try_for_each(|member| self.mark_frozen(&member.spec.deploy))?;
 
         let captured = self.capture_group(running, dumped, jobs).await?;
-        let mut stdio: Vec<_> =
-            captured.iter().zip(dumped).map(|(one, freeze)| one.stdio.clone().under(freeze.terms)).collect();
+        let mut stdio: Vec<_> = captured.iter().map(|one| one.stdio.clone()).collect();
         stdio.resize(members.len(), no_stdio());
         let stops = all(dumped
             .iter()

@@ -193,9 +193,6 @@ impl DockerRuntime {
         if runtime.is_none() && self.docker.info().await?.default_runtime.is_some_and(|name| name.contains("nvidia")) {
             *runtime = Some("runc".to_owned());
         }
-        if limits.has_released_form {
-            body.labels.get_or_insert_default().insert(LABEL_SPEC.to_owned(), spec.to_json()?);
-        }
         Ok(body)
     }
 

@@ -2,7 +2,6 @@
 //!
 //! A specification without environment, commands and files is the label itself, as every specification was in earlier releases.
 //! Any other is a file in Docker's directory of the container, which Docker removes with it, and the label has a redacted copy.
-//! Before rules 3 the label stays whole, because the site may go back to a release that reads nothing else.
 //! A label cannot change, so a container whose limits were updated has the file too.
 
 use std::fs;
