@@ -1,16 +1,14 @@
 //! The directory: the certified ledger state and the members' signed coverage, as a site has them. A client learns its
-//! [view](crate::view) of it. One of the second release fetches it whole:
+//! [view](crate::view) of it. No site sends it whole, but the file that a client of 0.1.0 has saved holds it:
 //!
 //! ```text
-//!  request:   the height that the client has (8)
-//!  response:  length (4) │ announcements, validator chain, certificate │ snapshot of the state, if it is newer
+//!  length (4) │ announcements, validator chain, certificate │ snapshot of the state, if it is newer
 //! ```
 //!
 //! Invariant: a site can withhold news from a client, but cannot forge any or take the client back to an older state. Only a recovery
 //! that the client accepts does, because the lost validators may have had later blocks.
 
 use std::collections::BTreeMap;
-use std::io;
 use std::sync::Arc;
 
 use godwit_ledger::block::{Certificate, Header};
@@ -24,10 +22,9 @@ use godwit_protocol::record::quorum_recovery::QuorumRecovery;
 use godwit_protocol::vehicle::Coverage;
 use godwit_protocol::version::Announcement;
 use godwit_protocol::{Forged, Hash, Malformed, Signed, SiteId, Verified, decode, encode};
-use quinn::Connection;
 use serde::{Deserialize, Serialize};
 
-/// The largest response: the state of some 50,000 containers.
+/// The largest response or saved file: the state of some 50,000 containers.
 pub const RESPONSE_MAX: usize = 16 * 1024 * 1024;
 
 /// The sites whose coverage one response holds.
@@ -196,7 +193,7 @@ impl Directory {
         has_changed
     }
 
-    /// The response for a client that has the state of height `known`.
+    /// The whole directory as such a file has it, without the state unless that is beyond the height `known`. Tests make samples so.
     ///
     /// # Errors
     /// [`Malformed`] if announcements and validator chain exceed the codec's limit.
@@ -242,15 +239,4 @@ impl Directory {
         }
         Ok(updated)
     }
-}
-
-/// Asks a site for its directory. The response is not yet verified.
-///
-/// # Errors
-/// If the connection ends, or the response exceeds [`RESPONSE_MAX`].
-pub async fn request(connection: &Connection, known: u64) -> io::Result<Vec<u8>> {
-    let (mut send, mut receive) = connection.open_bi().await?;
-    send.write_all(&known.to_be_bytes()).await?;
-    send.finish()?;
-    receive.read_to_end(RESPONSE_MAX).await.map_err(io::Error::other)
 }

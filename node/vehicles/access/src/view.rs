@@ -5,9 +5,6 @@
 //!  response:  "view" │ answer; nothing after the word if the query finds nothing new
 //! ```
 //!
-//! A site of the second release reads the request as one for the [directory]. The client then fetches that, and
-//! derives its view.
-//!
 //! A plain query gets the whole validator chain. One from an [`Anchor`] gets only the links that the client lacks.
 //!
 //! Invariant: a site can withhold entries from a client, but cannot forge any or take the client back to an older state. Only a
@@ -36,7 +33,7 @@ use serde::{Deserialize, Serialize};
 
 use self::anchor::Knowledge;
 pub use self::anchor::{Anchor, Progress};
-use crate::directory::{self, BadDirectory, Directory, Proof, RESPONSE_MAX};
+use crate::directory::{BadDirectory, Directory, Proof, RESPONSE_MAX};
 use crate::enrolment::EnrolledBy;
 
 /// The beginning of a request. As a height it is beyond any ledger's.
@@ -197,7 +194,7 @@ impl View {
         accepted
     }
 
-    /// The answer in a response, or the one that a whole directory gives. None if the query has found nothing new.
+    /// The answer in a response, or the one that a saved whole directory gives. None if the query has found nothing new.
     fn answer_in(
         &self,
         genesis: &VersionedGenesis,
@@ -336,15 +333,13 @@ impl Directory {
 /// If the connection ends, or the response exceeds [`RESPONSE_MAX`].
 pub async fn request(connection: &Connection, query: &Query) -> io::Result<Vec<u8>> {
     let (mut send, mut receive) = connection.open_bi().await?;
-    // A site of the second release stops reading after the mark, and answers all the same.
-    if send.write_all(&[&MARK[..], &encode(query).map_err(io::Error::other)?].concat()).await.is_ok() {
-        drop(send.finish());
-    }
+    send.write_all(&[&MARK[..], &encode(query).map_err(io::Error::other)?].concat()).await?;
+    send.finish()?;
     let response = receive.read_to_end(RESPONSE_MAX).await.map_err(io::Error::other)?;
     match [MAGIC, anchor::INSTEAD].iter().any(|magic| response.starts_with(magic)) {
         true => Ok(response),
         false if response.is_empty() => Err(io::Error::other("the site limits the rate of requests")),
-        false => directory::request(connection, 0).await,
+        false => Err(io::Error::other("the site sends no view: upgrade godwit there")),
     }
 }
 

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Once};
+use std::sync::Arc;
 use std::time::Duration;
 
 use ed25519_dalek::SigningKey;
@@ -13,7 +13,7 @@ use quinn::{Connection, Endpoint, Incoming, RecvStream, SendStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
-use tracing::{debug, warn};
+use tracing::debug;
 
 use super::budget::Handshakes;
 use super::{Gateway, Refusal};
@@ -36,8 +36,6 @@ const ADDRESSES_MAX: usize = 16 * 1024;
 const BATCH: usize = 32;
 
 const TRANSFER_DEADLINE: Duration = Duration::from_secs(60);
-
-const WHOLE_STATE_REFUSED: &str = "a client asks for the whole state, and gets none: upgrade its godwit-client";
 
 /// The gateway's UDP socket. Dropping it closes all connections.
 #[derive(Debug)]
@@ -129,29 +127,20 @@ async fn answer_requests(gateway: &Gateway, client: ClientId, connection: &Conne
 }
 
 async fn answer(gateway: &Gateway, client: ClientId, mut send: SendStream, mut receive: RecvStream) -> io::Result<()> {
-    let mut known = [0; 8];
-    receive.read_exact(&mut known).await.map_err(io::Error::other)?;
+    let mut mark = [0; 8];
+    receive.read_exact(&mut mark).await.map_err(io::Error::other)?;
     let Some(directory) = gateway.table().directory_for(client) else { return Ok(()) };
-    let response = if known == view::MARK {
-        let query = receive.read_to_end(view::QUERY_MAX).await.map_err(io::Error::other)?;
-        let query =
-            decode(&query).inspect_err(|_| gateway.table().refuse(Refusal::Malformed)).map_err(io::Error::other)?;
-        gateway.table().note_rules(client, Knowledge::of(&query).map_or(UNSTATED_RULES, |known| known.rules));
-        let me = gateway.table().me();
-        let containers = gateway.table().containers(client);
-        spawn_blocking(move || directory.view_response(me, client, &containers, &query)).await?
-    } else {
+    if mark != view::MARK {
+        // It asks for the whole state, which no client gets. Its connection stays, and carries its packets.
         gateway.table().note_rules(client, UNSTATED_RULES);
-        // Under earlier rules a mesh may have sites and clients of the second release.
-        let serves_whole_state = directory.state().rules() < godwit_protocol::version::SCALE_RULES;
-        if !serves_whole_state {
-            static TOLD: Once = Once::new();
-            TOLD.call_once(|| warn!(client = %client.short(), "{WHOLE_STATE_REFUSED}"));
-        }
-        // A client that has the greatest height gets only the announcements.
-        let known = if serves_whole_state { u64::from_be_bytes(known) } else { u64::MAX };
-        spawn_blocking(move || directory.response(known)).await?
-    };
+        return Ok(send.finish()?);
+    }
+    let query = receive.read_to_end(view::QUERY_MAX).await.map_err(io::Error::other)?;
+    let query = decode(&query).inspect_err(|_| gateway.table().refuse(Refusal::Malformed)).map_err(io::Error::other)?;
+    gateway.table().note_rules(client, Knowledge::of(&query).map_or(UNSTATED_RULES, |known| known.rules));
+    let me = gateway.table().me();
+    let containers = gateway.table().containers(client);
+    let response = spawn_blocking(move || directory.view_response(me, client, &containers, &query)).await?;
     send.write_all(&response.map_err(io::Error::other)?).await?;
     Ok(send.finish()?)
 }

@@ -6,8 +6,7 @@
 //!  saved file:                    "kept" │ hash of the rest (32) │ anchor, view
 //! ```
 //!
-//! The client states its knowledge as a transmitter, because a released site refuses a query with a further field. Such a site finds no
-//! cell of that name, and sends the whole chain.
+//! The client states its knowledge as a transmitter, because a site refuses a query with a further field.
 //!
 //! Invariant: an anchor moves only by verified links. A saved one is believed, so no response is ever read as a saved file.
 
@@ -18,7 +17,7 @@ use godwit_ledger::light::validator_chain::{BadLineage, Undecided, ValidatorChai
 use godwit_ledger::recover::{Accepted, recovery_of};
 use godwit_ledger::state::State;
 use godwit_protocol::bounded::{List, Text};
-use godwit_protocol::version::NEWEST_RULES;
+use godwit_protocol::version::{NEWEST_RULES, OLDEST_PEER_RULES};
 use godwit_protocol::{ClientId, Hash, Malformed, decode, encode};
 use serde::{Deserialize, Serialize};
 
@@ -37,8 +36,8 @@ const KNOWLEDGE: &str = "godwit/";
 /// The most links in one response: some 30 KB at four validators.
 const PAGE_LINKS: usize = 16;
 
-/// The newest rules of the last release whose client states none.
-pub(crate) const UNSTATED_RULES: u16 = 4;
+/// The rules that count for a client which states none, and so is older than 0.4.0.
+pub(crate) const UNSTATED_RULES: u16 = OLDEST_PEER_RULES - 1;
 
 /// What a client has verified of the validator chain.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

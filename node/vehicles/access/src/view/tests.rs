@@ -106,7 +106,7 @@ fn a_site_can_neither_change_a_view_nor_take_a_client_back() {
 }
 
 #[test]
-fn a_client_derives_its_view_from_the_directory_of_an_older_site() {
+fn a_client_derives_its_view_from_a_saved_whole_directory() {
     let (city, query) = (city(2, 10), Query { position: Some(at(30)), ..Query::default() });
     let view = city.view(&query, &city.directory.response(0).unwrap()).unwrap().unwrap();
     assert!(has(&view, 31) && has(&view, 200) && view.is_whole());

@@ -193,4 +193,12 @@ async fn a_gateway_notes_the_rules_that_a_client_states_or_that_a_released_one_h
         crate::view::request(&connection, &query).await.unwrap();
         assert_eq!(gateway.client_rules(), [(client(), rules)].into());
     }
+
+    // A request for the whole state gets nothing, and leaves the connection open.
+    let (mut send, mut receive) = connection.open_bi().await.unwrap();
+    send.write_all(&0_u64.to_be_bytes()).await.unwrap();
+    send.finish().unwrap();
+    assert!(receive.read_to_end(1 << 20).await.unwrap().is_empty());
+    assert_eq!(gateway.client_rules(), [(client(), UNSTATED_RULES)].into());
+    assert!(connection.close_reason().is_none());
 }
