@@ -253,8 +253,7 @@ verdict() {
   (($(wc -l <"$logs/receipts") == 2)) || die "two receipts were expected"
 
   step "audit: hash chain, certificates and replay of the state, offline"
-  in_site s1 audit /var/lib/godwit | tee "$logs/audit"
-  grep -q 'audit: OK' "$logs/audit" || die "the audit found something"
+  in_site s1 audit /var/lib/godwit | tee "$logs/audit" || die "the audit found something"
 }
 
 # The longest time for which it counted nothing, as it knows itself, in ms.

@@ -312,7 +312,11 @@ impl Disk {
                 rules::replay(&state, &committed.block).map_err(|bad| self.damaged(&what(), Some(bad.into())))?.state;
             pace.since += canonical(&committed).len();
         }
-        if tip_of(&state) == self.tip { Ok((state, pace)) } else { Err(self.damaged(error::OTHER_STATE, None)) }
+        if tip_of(&state) == self.tip {
+            Ok((state, pace))
+        } else {
+            Err(self.damaged("replaying its blocks does not give the recorded state", Some(Damage::OtherState)))
+        }
     }
 
     fn tables(&self) -> Tables<'_> {

@@ -29,7 +29,7 @@ move() {
   [[ $way != restart ]] || flags=(--restart)
   godwit deploy --name "$name" --device nvidia.com/gpu=0 --memory 2g --memory-reservation 256m -v "$probe:/probe.py:ro" \
     --copy-paths --entrypoint python3 "${@:3}" "$image" -- /probe.py "$2" && before=$(await "$first") || return 1
-  [[ $way != driver || $(godwit check "$name") == *"driver's checkpoint"* ]] || return 3
+  [[ $way != driver || $(godwit check "$name" --json | tr -d ' \n') == *'"way":"driver"'* ]] || return 3
   godwit migrate "$name" --to "$site" --wait "${flags[@]}" && after=$(await ok "$last") || return 1
   [[ $way == restart || $before == "$after" ]] || { echo "the service has lost its memory"; return 1; }
 }

@@ -9,8 +9,6 @@ use crate::block::Height;
 use crate::rules::BadBlock;
 use crate::state::BadSnapshot;
 
-pub(super) const OTHER_STATE: &str = "replaying its blocks does not give the recorded state";
-
 /// An error of the block store.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
@@ -116,8 +114,8 @@ impl StoreError {
     /// every site.
     #[must_use]
     pub fn is_failed_replay(&self) -> bool {
-        matches!(self, Self::Damaged { what, source, .. }
-            if what == OTHER_STATE || matches!(source.as_deref(), Some(Damage::Block(_) | Damage::Snapshot(_))))
+        matches!(self, Self::Damaged { source, .. }
+            if matches!(source.as_deref(), Some(Damage::Block(_) | Damage::Snapshot(_) | Damage::OtherState)))
     }
 }
 
@@ -133,6 +131,9 @@ pub enum Damage {
     /// Not a block of this chain.
     #[error(transparent)]
     Block(#[from] BadBlock),
+    /// The replay of sound blocks ends in another state than the recorded one.
+    #[error("the replayed tip differs from the stored one")]
+    OtherState,
 }
 
 impl Damage {

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use clap::Args;
 use godwit_api::view::{ProposalState, ProposalView, Propose, ProposedChange, StatusView};
+use godwit_daemon::preview::without_count;
 use godwit_os::deadline::scaled;
 use godwit_project::client::ApiClient;
 use godwit_project::terminal::error::CliError;
@@ -128,9 +129,4 @@ pub fn pending_text(proposal: &ProposalView) -> String {
     let text = format!("pending: {}\nit has {has} of {needs} approvals; {next}\n", proposal.what);
     // `godwit join` shows another site's words.
     text.chars().filter(|c| *c == '\n' || !c.is_control()).collect()
-}
-
-/// A proposal's description without the resulting number of validators, which holds only if no other change commits first.
-pub fn without_count(what: &str) -> &str {
-    what.rsplit_once("; then ").map_or(what, |(change, _)| change)
 }

@@ -517,6 +517,20 @@ fn an_audit_tells_an_honest_ledger_from_a_bad_one() {
     assert_eq!((json["verdict"].as_str(), json["height"].as_u64()), (Some("bad"), Some(1)));
     assert!(json["reason"].as_str().unwrap().contains("a torn page"), "{json}");
     assert_eq!(audit::audited_text(&torn, &[]), "");
+
+    // The type of an error tells a later release's ledger from a bad one, and its words do not.
+    let needs_upgrade = |error: Box<dyn std::error::Error + Send + Sync>| {
+        let audited = audit::audit_blocks(
+            &genesis.clone().into(),
+            Default::default(),
+            [Err::<Vec<u8>, _>(error)],
+            &mut |_, _| (),
+            &mut |_, _| (),
+        );
+        matches!(audited, audit::Audited::Bad { needs_upgrade: true, .. })
+    };
+    assert!(needs_upgrade(godwit_ledger::store::StoreError::TooNew { path: "ledger".into(), schema: 99 }.into()));
+    assert!(!needs_upgrade("upgrade godwit".into()));
 }
 
 fn golden(name: &str) -> PathBuf {

@@ -23,8 +23,8 @@ pub fn page() -> Page {
     );
     page.block(
         "Bodies are JSON unless a route names another content type, and a request with a body needs the header\n\
-         `content-type: application/json`. An error response has a [Fault](#fault) as its body. Ids and hashes are\n\
-         hexadecimal strings. Later versions may add fields to a response.",
+         `content-type: application/json`. An error response has a [Fault](#fault) as its body: branch on its\n\
+         `kind` and `code`, and not on its words. Ids and hashes are hexadecimal strings. Later versions may add fields to a response.",
     );
     let routes: Vec<(String, &Value)> = entries(&document["paths"])
         .flat_map(|(path, methods)| {

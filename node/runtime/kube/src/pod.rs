@@ -184,10 +184,18 @@ impl Cluster {
             limits: template.stated_limits(),
             added_capabilities: Vec::new(),
         };
-        match self.post_pod(&plan, None, true).await {
-            Err(Error::Refused(why)) if why == ALWAYS_PULLS => Err(Error::Refused(why)),
-            _ => Ok(()),
+        let admitted = self.submit_pod(&plan, None, true).await.ok().and_then(|pod| pod.spec).unwrap_or_default();
+        let mut own = admitted.containers.iter().filter(|one| one.name == plan.template.container_name());
+        match own.any(|one| one.image_pull_policy.as_deref() == Some("Always")) {
+            true => Err(Error::Refused(ALWAYS_PULLS.to_owned())),
+            false => Ok(()),
         }
+    }
+
+    /// Returns the Pod as the cluster's admission has changed it.
+    async fn submit_pod(&self, plan: &PodPlan, owner: Option<&MobilePod>, dry_run: bool) -> Result<Pod, Error> {
+        let params = PostParams { dry_run, ..PostParams::default() };
+        answer(self.pods(&plan.name.namespace).create(&params, &plan.pod(&self.node, owner))).await
     }
 
     pub(crate) async fn post_pod(
@@ -196,8 +204,7 @@ impl Cluster {
         owner: Option<&MobilePod>,
         dry_run: bool,
     ) -> Result<String, Error> {
-        let params = PostParams { dry_run, ..PostParams::default() };
-        let pod = answer(self.pods(&plan.name.namespace).create(&params, &plan.pod(&self.node, owner))).await?;
+        let pod = self.submit_pod(plan, owner, dry_run).await?;
         let spec = pod.spec.unwrap_or_default();
         let mut all = spec.containers.iter().chain(spec.init_containers.iter().flatten());
         match all.find(|one| one.name != plan.template.container_name()) {

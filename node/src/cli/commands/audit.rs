@@ -15,9 +15,11 @@ use chronicle::Chronicle;
 use clap::Args;
 use godwit_ledger::audit::{Auditor, Checkpoint, Fault, Finding, Progress, Report, Stored};
 use godwit_ledger::block::Block;
-use godwit_ledger::genesis::VersionedGenesis;
+use godwit_ledger::genesis::{BadGenesis, VersionedGenesis};
 use godwit_ledger::recover::{Accepted, Break};
-use godwit_ledger::rules::Applied;
+use godwit_ledger::refusal::Refusal;
+use godwit_ledger::rules::{Applied, BadBlock};
+use godwit_ledger::store::StoreError;
 use godwit_options::error::chain;
 use godwit_os::file::{PendingFile, WriteOptions};
 use godwit_project::client::ApiClient;
@@ -90,6 +92,9 @@ pub enum Audited {
         height: u64,
         /// What is wrong there, with all its causes.
         reason: String,
+        /// Whether the block may be sound, and only a later release can verify it.
+        #[serde(skip_serializing_if = "std::ops::Not::not")]
+        needs_upgrade: bool,
     },
     /// Every block verifies up to a recovery that is not accepted.
     Recovery(Break),
@@ -176,10 +181,12 @@ pub async fn audit(
             )))
         }
         Audited::Recovery(at) => Err(recoveries::stopped("audit", at)),
-        Audited::Bad { height, reason } if reason.ends_with("upgrade godwit") => {
+        Audited::Bad { height, reason, needs_upgrade: true } => {
             Err(CliError::Verdict(format!("audit: cannot verify block {height}: {reason}")))
         }
-        Audited::Bad { height, reason } => Err(CliError::Verdict(format!("audit: block {height} is bad: {reason}"))),
+        Audited::Bad { height, reason, .. } => {
+            Err(CliError::Verdict(format!("audit: block {height} is bad: {reason}")))
+        }
     }
 }
 
@@ -223,7 +230,24 @@ where
             Audited::Ok(AuditSummary { report, checkpoint, took_ms, signatures_per_s })
         }
         Err(Finding { fault: Fault::Recovery(at), .. }) => Audited::Recovery(at),
-        Err(finding) => Audited::Bad { height: finding.height.0, reason: chain(&finding.fault) },
+        Err(Finding { height, fault, .. }) => {
+            Audited::Bad { height: height.0, reason: chain(&fault), needs_upgrade: needs_upgrade(&fault) }
+        }
+    }
+}
+
+/// Whether a fault says only that a later release has written the ledger.
+fn needs_upgrade(fault: &Fault) -> bool {
+    match fault {
+        Fault::Genesis(BadGenesis::Rules(_))
+        | Fault::Block(BadBlock::Rules(_) | BadBlock::Refused { source: Refusal::UnknownRules(_), .. }) => true,
+        Fault::Unreadable(error) => {
+            let first: &(dyn std::error::Error + 'static) = error.as_ref();
+            std::iter::successors(Some(first), |error| error.source()).any(|error| {
+                matches!(error.downcast_ref(), Some(StoreError::OtherVersion { .. } | StoreError::TooNew { .. }))
+            })
+        }
+        _ => false,
     }
 }
 

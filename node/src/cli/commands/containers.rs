@@ -93,8 +93,7 @@ fn ending_line(container: &ContainerView) -> Option<String> {
             Some(format!("{name} has a run due, and waits for {awaited}"))
         }
         ContainerView { name, waits_for: Some(awaited), ending: Some(ending), .. } => {
-            let event = ending.summary.trim_end_matches(", and will be restarted");
-            Some(format!("{name} {event}, and waits for {awaited}"))
+            Some(format!("{name} {}, and waits for {awaited}", ending.summary))
         }
         ContainerView { name, waits_for: Some(awaited), .. } => Some(format!("{name} waits for {awaited}")),
         ContainerView { name, awake_because: Some(why), ending: None, .. } => {
@@ -340,12 +339,12 @@ mod tests {
     }
 
     #[test]
-    fn a_container_that_waits_is_not_promised_a_restart() {
+    fn a_container_that_waits_says_for_what() {
         let mut cam = ContainerView { waits_for: Some("the ledger".to_owned()), ..fake::containers().remove(0) };
         assert_eq!(ending_line(&cam).unwrap(), "cam waits for the ledger");
         let ending = json!({
             "cause": "interrupted", "label": "interrupted", "is_problem": true, "crash_loop": false, "failures": 0,
-            "summary": "was ended by a reboot of its site, and will be restarted",
+            "summary": "was ended by a reboot of its site",
         });
         cam.ending = Some(serde_json::from_value(ending).unwrap());
         assert_eq!(ending_line(&cam).unwrap(), "cam was ended by a reboot of its site, and waits for the ledger");

@@ -29,8 +29,8 @@ test("a pending change shows with the state", () => {
   expect(stateText({ state: "running" })).toBe("running");
 });
 
-test("a container that waits is not promised a restart", () => {
-  const ending = { ...CRASH, summary: "was ended by a reboot of its site, and will be restarted" };
+test("a container that waits says for what", () => {
+  const ending = { ...CRASH, summary: "was ended by a reboot of its site" };
   const waiting = { state: "stopped", ending, waits_for: "the ledger" } as const;
   expect(badgeOf(waiting)).toEqual({ label: "waiting", tone: "warn" });
   expect(waitingText(waiting)).toBe("was ended by a reboot of its site, and waits for the ledger");

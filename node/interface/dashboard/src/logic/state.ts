@@ -35,8 +35,7 @@ export const stateText = (of: Stateful) => badgeOf(of).label + (of.pending_since
 
 /** Why a container that a reboot has stopped is not started, in words that follow its name. */
 export function waitingText({ ending, waits_for }: Stateful): string {
-  const event = ending?.summary.replace(/, and will be restarted$/, "");
-  return `${event ? `${event}, and ` : ""}waits for ${waits_for}`;
+  return `${ending ? `${ending.summary}, and ` : ""}waits for ${waits_for}`;
 }
 
 /** How often each label occurs, the most frequent first. */

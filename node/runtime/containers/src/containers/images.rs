@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use futures::TryFutureExt;
+use godwit_layer::{LayerError, SessionError};
 use godwit_options::error::chain;
 use godwit_protocol::ImageId;
 
@@ -162,19 +163,17 @@ impl Containers {
 
 /// The room whose lack has caused an error, if that is its cause.
 pub(super) fn lacking_room(cause: &ErrorKind) -> Option<Room> {
-    if let ErrorKind::DiskFull { needed, .. } = cause {
-        return Some(Room::free(needed.saturating_add(HEADROOM)));
+    match cause {
+        ErrorKind::DiskFull { needed, .. } => Some(Room::free(needed.saturating_add(HEADROOM))),
+        ErrorKind::Layer(LayerError::Full(_) | LayerError::NoRoom(_))
+        | ErrorKind::Session(SessionError::Layer(LayerError::Full(_) | LayerError::NoRoom(_))) => Some(Room::ALL),
+        // Docker and skopeo give the system's error only as text.
+        _ => chain(cause).to_lowercase().contains("no space left on device").then_some(Room::ALL),
     }
-    // Docker, skopeo and the sessions of file sync give their causes only as text.
-    let text = chain(cause).to_lowercase();
-    let signs = ["no space left on device", "the disk is full", "bytes available"];
-    signs.iter().any(|sign| text.contains(sign)).then_some(Room::ALL)
 }
 
 #[cfg(test)]
 mod tests {
-    use godwit_layer::LayerError;
-
     use super::*;
 
     #[test]

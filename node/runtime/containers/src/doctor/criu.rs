@@ -26,13 +26,13 @@ const INSTALL: &str = "install Godwit's package, which brings CRIU 4.2, or build
 
 pub(super) async fn checks(criu: &Path) -> Vec<Check> {
     let mut checks = program(criu).await;
-    checks.extend([unfiltered(), pages(page_size())]);
+    checks.extend([unfiltered().needed_to_move(), pages(page_size())]);
     checks
 }
 
 async fn program(criu: &Path) -> Vec<Check> {
     let Some(version) = criu_version(criu).await else {
-        return vec![Check::new("CRIU", false, format!("cannot run {}", criu.display()), INSTALL)];
+        return vec![Check::new("CRIU", false, format!("cannot run {}", criu.display()), INSTALL).needed_to_move()];
     };
     let found = format!("{}.{}.{}", version / 10_000, version / 100 % 100, version % 100);
     let check = output_of(criu, &["check"], DEADLINE).await;
@@ -42,14 +42,15 @@ async fn program(criu: &Path) -> Vec<Check> {
     };
     let has_patches = own_terms(criu).await.has_machine_patches();
     vec![
-        Check::new("CRIU", version >= MIN_CRIU, found, INSTALL),
+        Check::new("CRIU", version >= MIN_CRIU, found, INSTALL).needed_to_move(),
         Check::new(
             "CRIU: kernel",
             check.is_ok(),
             kernel,
             &format!("`{} check --all` says which kernel feature is missing", criu.display()),
-        ),
-        memory(fills_memory(criu).await.is_ok(), has_patches),
+        )
+        .needed_to_move(),
+        memory(fills_memory(criu).await.is_ok(), has_patches).needed_to_move(),
         diag(missing_diag(), has_patches),
     ]
 }
@@ -93,8 +94,7 @@ fn unfiltered() -> Check {
 /// How containers can move to and from this machine, and for how long one of [`TYPICAL`] is frozen then. What keeps some from
 /// it has failed as a check of its own.
 pub(super) fn moves(checks: &[Check]) -> Check {
-    let needed = |check: &&Check| check.name.starts_with("CRIU") || check.name.ends_with("godwit's runtime");
-    let modes: &[Mode] = if checks.iter().filter(needed).all(|check| check.ok) {
+    let modes: &[Mode] = if checks.iter().filter(|check| check.is_needed_to_move).all(|check| check.ok) {
         let fills_late = checks.iter().all(|check| check.name != MEMORY || check.remedy.is_empty());
         &[Mode::Hybrid, Mode::PostCopy, Mode::PreCopy, Mode::StopAndCopy, Mode::Restart]
             [if fills_late { 0 } else { 2 }..]

@@ -123,7 +123,7 @@ fn restarts(engine: &SystemInfo) -> Check {
             r#"set "live-restore": true in /etc/docker/daemon.json; godwit doctor --fix does so unless the file sets it"#,
         ),
     };
-    Check { name: "engine: restarts".into(), ok: true, found: found.into(), remedy: remedy.into() }
+    Check::advice("engine: restarts", false, found, remedy)
 }
 
 /// Whether the engine ends its containers with itself, and could be told not to.
@@ -151,6 +151,7 @@ fn runtime(known: Option<&bollard::models::Runtime>) -> Check {
         found,
         "godwit doctor --fix; without it stateful containers cannot migrate to this site",
     )
+    .needed_to_move()
 }
 
 #[cfg(test)]

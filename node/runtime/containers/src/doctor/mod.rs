@@ -27,6 +27,9 @@ pub struct Check {
     pub found: String,
     /// What to do; empty if it is right, unless it could be better.
     pub remedy: String,
+    /// Whether no container moves with its memory unless this check passes.
+    #[serde(skip)]
+    is_needed_to_move: bool,
 }
 
 /// The remedy for a full disk. Docker's own prunes would remove the images of earlier revisions, or stopped containers.
@@ -39,7 +42,12 @@ impl Check {
     /// A check, with its remedy kept only if it is needed.
     pub fn new(name: &str, ok: bool, found: impl Into<String>, remedy: &str) -> Self {
         let remedy = if ok { "" } else { remedy };
-        Self { name: name.into(), ok, found: found.into(), remedy: remedy.into() }
+        Self { name: name.into(), ok, found: found.into(), remedy: remedy.into(), is_needed_to_move: false }
+    }
+
+    /// Marks a check without which no container moves with its memory.
+    fn needed_to_move(self) -> Self {
+        Self { is_needed_to_move: true, ..self }
     }
 
     /// A check that never fails; unless `is_best`, it warns with this remedy.

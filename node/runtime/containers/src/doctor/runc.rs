@@ -21,7 +21,7 @@ pub(super) async fn checks() -> Vec<Check> {
     vec![
         program("runc", "install runc 1.1 or newer (apt-get install runc)").await,
         program("conmon", "install conmon 2.1 or newer (apt-get install conmon)").await,
-        Check::new("godwit's runtime", runtime.is_some(), found, oci_runtime::INSTALL),
+        Check::new("godwit's runtime", runtime.is_some(), found, oci_runtime::INSTALL).needed_to_move(),
         Check::new(
             "new privileges",
             free,

@@ -1,6 +1,7 @@
 //! Runs the `nft` program, and writes its sets.
 
 use std::fmt::Display;
+use std::process::Output;
 use std::time::Duration;
 
 use godwit_os::deadline::program::{RunError, within};
@@ -32,12 +33,28 @@ pub(crate) async fn run(arguments: &[&str], input: &str) -> Result<String, Error
     output(Command::new("nft").args(arguments), input).await
 }
 
+/// Lists a table of the family `inet` without the elements of its sets; none if it does not exist.
+pub(crate) async fn terse_table(name: &str) -> Result<Option<String>, ErrorKind> {
+    let ended = execute(Command::new("nft").args(["--terse", "list", "table", "inet", name]), "").await?;
+    if !ended.status.success() && String::from_utf8_lossy(&ended.stderr).contains("No such file or directory") {
+        return Ok(None);
+    }
+    stdout(&ended).map(Some)
+}
+
 async fn output(command: &mut Command, input: &str) -> Result<String, ErrorKind> {
+    stdout(&execute(command, input).await?)
+}
+
+async fn execute(command: &mut Command, input: &str) -> Result<Output, ErrorKind> {
     let ran = within(scaled(FIREWALL_DEADLINE), command).input(input.as_bytes()).output().await;
-    let output = ran.map_err(|error| match error {
+    ran.map_err(|error| match error {
         RunError::Deadline(deadline) => ErrorKind::Deadline(deadline),
         error => ErrorKind::Network(format!("run nft: {error}; install nftables")),
-    })?;
+    })
+}
+
+fn stdout(output: &Output) -> Result<String, ErrorKind> {
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }

@@ -117,7 +117,7 @@ impl Backups {
         let arguments = [&["check", "--quiet"][..], has_data.then_some(sample.as_str()).as_slice()].concat();
         let failure = match find_damage(&restic, &arguments).await {
             Some(failure) if !is_verdict(&failure) => return Err(failure.into()),
-            failure => failure.map(|failure| failure.detail().to_owned()),
+            failure => failure.map(|failure| failure.detail),
         };
         info!(store = store.name, failure, "checked a store");
         self.change(|book| book.set_check(&store.name, self.context.me, failure, now())).await

@@ -129,14 +129,9 @@ pub struct Failure {
     pub output: String,
     /// Whether it ended because it could not take its lock.
     pub lacks_lock: bool,
-    problem: ApiProblem,
-}
-
-impl Failure {
     /// The line of restic's messages that the problem quotes.
-    pub fn detail(&self) -> &str {
-        self.problem.error.split_once(": ").unwrap_or_default().1
-    }
+    pub detail: String,
+    problem: ApiProblem,
 }
 
 impl From<Failure> for ApiProblem {
@@ -272,7 +267,13 @@ impl<'a> Restic<'a> {
             Ok(true) => not_mounted(&self.store.name),
             Err(problem) => problem,
         };
-        Err(Failure { cause: Cause::Unreachable, output: String::new(), lacks_lock: false, problem })
+        Err(Failure {
+            cause: Cause::Unreachable,
+            output: String::new(),
+            lacks_lock: false,
+            detail: problem.error.clone(),
+            problem,
+        })
     }
 
     async fn run_in(&self, directory: &Path, arguments: &[&str], progress: Progress<'_>) -> Result<String, Failure> {
@@ -303,8 +304,8 @@ impl<'a> Restic<'a> {
         {
             (messages, lacks_lock) = ("no space left on its disk\n".to_owned(), true);
         }
-        let (cause, problem) = explain(self.store, &format!("{messages}{error}"));
-        Err(Failure { cause, output, lacks_lock: lacks_lock || cause == Cause::Locked, problem })
+        let (cause, problem, detail) = explain(self.store, &format!("{messages}{error}"));
+        Err(Failure { cause, output, lacks_lock: lacks_lock || cause == Cause::Locked, detail, problem })
     }
 
     fn command(&self, directory: &Path, arguments: &[&str]) -> io::Result<Command> {
@@ -400,7 +401,7 @@ async fn watch(
 }
 
 /// Names a failure's cause, and quotes the line that shows it, without the store's location and credentials.
-fn explain(store: &BackupStore, messages: &str) -> (Cause, ApiProblem) {
+fn explain(store: &BackupStore, messages: &str) -> (Cause, ApiProblem, String) {
     let path = store.location.split_once(':').map_or("", |(_, rest)| rest);
     let hidden = [store.location.as_str(), path].into_iter().chain(store.credentials.values().map(String::as_str));
     let messages = hidden.filter(|text| text.len() > 7).fold(messages.to_owned(), |all, text| all.replace(text, "…"));
@@ -414,7 +415,12 @@ fn explain(store: &BackupStore, messages: &str) -> (Cause, ApiProblem) {
     let json: serde_json::Value = serde_json::from_str(line).unwrap_or_default();
     let line = json["message"].as_str().and_then(|text| text.lines().next()).unwrap_or(line);
     let (detail, (what, remedy)) = (line.trim_start_matches("Fatal: ").replace(char::is_control, " "), cause.wording());
-    (cause, ApiProblem::new(Kind::Failed, format!("the store `{}` {what}: {detail:.300}", store.name)).remedy(remedy))
+    let detail = format!("{detail:.300}");
+    (
+        cause,
+        ApiProblem::new(Kind::Failed, format!("the store `{}` {what}: {detail}", store.name)).remedy(remedy),
+        detail,
+    )
 }
 
 #[cfg(test)]

@@ -81,7 +81,7 @@ impl ChangePreview {
         };
         let validators = match after.len() {
             now if now == before => String::new(),
-            now => format!("; then {now} validate, of which {} must agree", quorum.needed()),
+            now => format!("{BEFORE_COUNT}{now} validate, of which {} must agree", quorum.needed()),
         };
         let mut warnings: Vec<String> = lagging.iter().cloned().collect();
         if after.len() > 1 && quorum.spare() == 0 && after.len() < before {
@@ -89,6 +89,15 @@ impl ChangePreview {
         }
         Self { what: description + &validators, fatal: fatal(quorum, present), warnings, lagging }
     }
+}
+
+/// Separates a change from the resulting number of validators in [`ChangePreview::what`].
+const BEFORE_COUNT: &str = "; then ";
+
+/// A proposal's description without the resulting number of validators, which holds only if no other change commits first.
+#[must_use]
+pub fn without_count(what: &str) -> &str {
+    what.rsplit_once(BEFORE_COUNT).map_or(what, |(change, _)| change)
 }
 
 fn fatal(quorum: Quorum, present: usize) -> Option<String> {

@@ -42,6 +42,7 @@ impl Snapshot {
             name: if is_plain && !is_guest { name } else { &prefix },
             limit: known.register.profile.memory,
             is_down: states.state(id, known, true).0 == ContainerState::Stopped,
+            waits: self.standing.waits.contains_key(id),
             is_pod: self.state.container_attributes(id).has::<PodHome>(),
             stop_reason: states.stop_reason(&known.owner, id),
         })

@@ -44,6 +44,8 @@ pub struct EndedContainer<'a> {
     pub name: &'a str,
     pub limit: Bytes,
     pub is_down: bool,
+    /// Whether its start waits for something, so that no restart is promised.
+    pub waits: bool,
     /// Whether it is a `MobilePod`'s, whose limits are changed in Kubernetes.
     pub is_pod: bool,
     /// The reason that its site gives for having stopped it.
@@ -83,7 +85,7 @@ impl Ending {
         let event = stop_reason.map_or_else(|| self.event(), |why| format!("was {why}"));
         let summary = match (self.is_loop, container.is_down) {
             (true, _) => format!("is in a crash loop, with {} failures in a row; last it {event}", self.failures),
-            (false, true) if self.restarts => format!("{event}, and will be restarted"),
+            (false, true) if self.restarts && !container.waits => format!("{event}, and will be restarted"),
             (false, false) if self.cause != EndCause::Unhealthy => format!("{event}, and runs again"),
             _ => event,
         };
@@ -187,10 +189,23 @@ impl Ending {
 mod tests {
     use super::*;
 
-    const WEB: EndedContainer<'_> =
-        EndedContainer { name: "web", limit: Bytes(32 << 20), is_down: true, is_pod: false, stop_reason: None };
+    const WEB: EndedContainer<'_> = EndedContainer {
+        name: "web",
+        limit: Bytes(32 << 20),
+        is_down: true,
+        waits: false,
+        is_pod: false,
+        stop_reason: None,
+    };
 
     const AT_LIMIT: Ending = Ending { limit: WEB.limit, ..Ending::new(Epoch(1), EndCause::OutOfMemory, Some(KILLED)) };
+
+    #[test]
+    fn a_container_that_waits_is_not_promised_a_restart() {
+        let ending = Ending { restarts: true, ..AT_LIMIT };
+        assert_eq!(ending.explain(WEB).summary, format!("{}, and will be restarted", ending.event()));
+        assert_eq!(ending.explain(EndedContainer { waits: true, ..WEB }).summary, ending.event());
+    }
 
     #[test]
     fn a_higher_limit_is_suggested_only_where_it_helps() {

@@ -1,6 +1,7 @@
 //! `godwit member pending`, `approve ID`, `reject` and `promote --auto`: the proposals that travel through the mesh.
 
 use godwit_api::view::{ProposalState, ProposalView, SiteView, StatusView};
+use godwit_daemon::preview::without_count;
 use godwit_os::deadline::scaled;
 use godwit_project::client::ApiClient;
 use godwit_project::terminal::error::CliError;
@@ -10,7 +11,7 @@ use godwit_project::terminal::output::table::{or_dash, short, table};
 use godwit_protocol::record::membership::Role;
 
 use crate::cli::members::members;
-use crate::cli::proposals::{ANSWER_WAIT, Delivery, settled, state_text, without_count};
+use crate::cli::proposals::{ANSWER_WAIT, Delivery, settled, state_text};
 
 /// `godwit member pending`.
 pub async fn pending(api: &ApiClient, all: bool, out: Out) -> Result<(), CliError> {

@@ -33,6 +33,9 @@ struct ProjectMove {
     /// Whether `stayed` is an error that hides the outcome.
     #[serde(skip)]
     is_unknown: bool,
+    /// Whether it stayed because it is at the wanted site.
+    #[serde(skip)]
+    is_there: bool,
 }
 
 /// Without a preferred site, the later handoffs prefer the winner of the first, if the command waits for it.
@@ -54,8 +57,9 @@ pub(super) async fn migrate(
     let (api, mut is_site_away) = (&api.retrying(), false);
     for unit in units {
         let (containers, site) = (unit.iter().map(|one| one.name.clone()).collect(), unit[0].owner_name.clone());
-        let stayed = reason_to_skip(&unit, prefer);
-        let mut result = ProjectMove { containers, site, offer: None, stayed, loss: None, is_unknown: false };
+        let is_there = Some(unit[0].owner) == prefer && unit[0].offer.is_none();
+        let stayed = if is_there { Some(IS_THERE.to_owned()) } else { reason_to_skip(&unit) };
+        let mut result = ProjectMove { containers, site, offer: None, stayed, loss: None, is_unknown: false, is_there };
         if result.stayed.is_none() {
             if is_site_away {
                 result.stayed = Some("it was not offered, because the site does not answer".to_owned());
@@ -67,8 +71,7 @@ pub(super) async fn migrate(
         moves.push(result);
     }
     out.show(&moves, |moves| moves_table(moves, !args.no_wait))?;
-    let has_failed =
-        |one: &&ProjectMove| one.loss.is_some() || one.stayed.as_deref().is_some_and(|why| why != IS_THERE);
+    let has_failed = |one: &&ProjectMove| one.loss.is_some() || one.stayed.is_some() && !one.is_there;
     match moves.iter().filter(has_failed).count() {
         0 => Ok(()),
         failures => {
@@ -97,7 +100,7 @@ impl ProjectMove {
         self.offer = offer_when_settled(api, &leader.to_string(), &request, args, out).await?;
         let Some(offer) = self.offer else {
             let now: ContainerView = api.get(&["v1", "containers", &leader.to_string()], &[]).await?;
-            (self.site, self.stayed) = (now.owner_name, Some(IS_THERE.to_owned()));
+            (self.site, self.stayed, self.is_there) = (now.owner_name, Some(IS_THERE.to_owned()), true);
             return Ok(());
         };
         if args.no_wait {
@@ -123,10 +126,8 @@ impl ProjectMove {
     }
 }
 
-fn reason_to_skip(unit: &[&ContainerView], prefer: Option<SiteId>) -> Option<String> {
-    if Some(unit[0].owner) == prefer && unit[0].offer.is_none() {
-        Some(IS_THERE.to_owned())
-    } else if unit.iter().all(|one| one.state == ContainerState::Stopped && !one.moves_as_files) {
+fn reason_to_skip(unit: &[&ContainerView]) -> Option<String> {
+    if unit.iter().all(|one| one.state == ContainerState::Stopped && !one.moves_as_files) {
         Some("it is stopped".to_owned())
     } else {
         unit[0].reason_to_stay().map(|constraints| format!("no other site is allowed ({constraints})"))

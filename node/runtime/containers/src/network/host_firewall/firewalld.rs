@@ -124,12 +124,7 @@ pub(crate) async fn table() -> Option<String> {
 
 /// As [`table`], and tells a failure of `nft` from an absent table.
 async fn read_table() -> Result<Option<String>, ErrorKind> {
-    match nft::run(&["--terse", "list", "table", "inet", "firewalld"], "").await {
-        Err(ErrorKind::Network(why)) if why.starts_with("nft: ") && why.contains("No such file or directory") => {
-            Ok(None)
-        }
-        listed => listed.map(|table| Some(table).filter(|table| table.contains("hook forward"))),
-    }
+    Ok(nft::terse_table("firewalld").await?.filter(|table| table.contains("hook forward")))
 }
 
 /// Whether firewalld's table jumps to both policies.
