@@ -45,12 +45,9 @@ impl Containers {
         if let Some(mut found) = found.filter(|found| found.state != State::Prepared) {
             let mut upper = self.carried(container, found.clone())?.upper();
             self.kill(container, &found).await?;
-            if upper.is_none()
-                && found.spec()?.deploy.kind == Kind::Stateful
-                && let Some(pending) = self.locate_upper(container).await?
-            {
-                upper = found.upper();
-                self.cancel_start(container, &pending).await;
+            if upper.is_none() && found.spec()?.deploy.kind == Kind::Stateful {
+                let locate = |is_mounted: bool| std::future::ready(Ok(found.upper().filter(|_| is_mounted)));
+                upper = self.with_layer(container, locate).await?;
             }
             let deploy = found.spec()?.deploy;
             self.keep_ports(&deploy);

@@ -57,9 +57,7 @@ impl Containers {
         let resumed = resumed.await;
         if resumed.as_ref().is_err_and(|cause| !cause.is_unclear()) {
             for container in members.iter().map(|member| member.spec.deploy.container) {
-                while let Some(pending) = self.pending_start(container).await? {
-                    self.cancel_start(container, &pending).await;
-                }
+                self.end_starts(container).await?;
                 self.work_dir(container).clear();
             }
             self.hold_loopback(&members.iter().map(|member| &member.spec.deploy).collect::<Vec<_>>(), false).await?;

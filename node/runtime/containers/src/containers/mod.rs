@@ -32,6 +32,7 @@ mod ports;
 mod postcopy;
 mod receive_memory;
 mod recover;
+mod restore;
 mod save;
 mod sleep;
 mod source;

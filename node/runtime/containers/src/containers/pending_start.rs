@@ -370,8 +370,43 @@ impl Containers {
         Ok((turn, Some(pending)))
     }
 
+    /// Guards work on the starts of some containers: if it fails, they are cancelled before its error is returned.
+    ///
+    /// Dropping the future cancels nothing, because blocking work outlives it and may yet release the processes. The starts then stay
+    /// registered for the next call, as they stay noted for the next process after a kill.
+    pub(super) async fn cancel_on_failure<T>(
+        &self,
+        containers: &[ContainerId],
+        work: impl Future<Output = Result<T, ErrorKind>>,
+    ) -> Result<T, ErrorKind> {
+        let result = work.await;
+        if result.is_err() {
+            self.cancel_starts(containers).await;
+        }
+        result
+    }
+
+    /// Cancels the registered starts of some containers side by side.
+    pub(super) async fn cancel_starts(&self, containers: &[ContainerId]) {
+        let mut cancellations = Vec::new();
+        for &container in containers {
+            if let Some(pending) = self.pending_starts.get(container) {
+                cancellations.push(async move { self.cancel_start(container, &pending).await });
+            }
+        }
+        futures::future::join_all(cancellations).await;
+    }
+
+    /// Returns once a container has no start, not even one of the previous process.
+    pub(super) async fn end_starts(&self, container: ContainerId) -> Result<(), ErrorKind> {
+        while let Some(pending) = self.pending_start(container).await? {
+            self.cancel_start(container, &pending).await;
+        }
+        Ok(())
+    }
+
     /// Cancels the restore. The engine answers queries about the container again once its start call has returned.
-    pub(super) async fn cancel_start(&self, container: ContainerId, pending: &Arc<PendingStart>) {
+    async fn cancel_start(&self, container: ContainerId, pending: &Arc<PendingStart>) {
         let ends = Arc::clone(pending);
         if let Err(cause) = on_thread(move || {
             // The engine waits until nobody can write to its container's output.
@@ -579,6 +614,23 @@ mod tests {
             () = adopted => panic!("its engine has not answered"),
             () = meanwhile => assert!(Container::read_awaited(&work_dir).unwrap().is_some(), "the note is gone"),
         }
+    }
+
+    #[tokio::test]
+    async fn a_guarded_start_is_cancelled_by_a_failure_and_outlives_a_dropped_future() {
+        let dir = tempfile::tempdir().unwrap();
+        let (containers, container, work_dir) = fenced(dir.path());
+        containers.idle().found.mark_awaited(&work_dir).unwrap();
+        let guarded = async {
+            let ids = [container];
+            assert!(containers.pending_start(container).await.unwrap().is_some());
+            containers.cancel_on_failure(&ids, async { Ok(()) }).await.unwrap();
+            assert!(containers.cancel_on_failure::<()>(&ids, std::future::pending()).now_or_never().is_none());
+            assert!(containers.pending_starts.get(container).is_some());
+            containers.cancel_on_failure::<()>(&ids, async { Err(ErrorKind::NotRunning) }).await.unwrap_err();
+            assert!(containers.pending_starts.get(container).is_none());
+        };
+        assert_eq!(tokio::join!(guarded, call_site(&work_dir)).1, Some(SiteCommand::Cancel));
     }
 
     #[tokio::test]

@@ -13,10 +13,11 @@ use godwit_checkpoint::pages::Server;
 use godwit_protocol::container::Kind;
 use godwit_protocol::{Address, ContainerId};
 
+use super::Containers;
 use super::group::all;
 use super::needs::NeedsBook;
 use super::pending_start::PendingStart;
-use super::{Containers, checkpoint_dir};
+use super::restore::{Origin, Restore};
 use crate::blocking::on_thread;
 use crate::engine::Container;
 use crate::migration::restore::Completion;
@@ -28,12 +29,11 @@ use crate::{Deploy, ErrorKind, State};
 /// The standard streams of a start that only mounts a container's layer.
 pub(super) const NO_STDIO: [&str; 3] = ["/dev/null", "pipe:[1]", "pipe:[2]"];
 
-/// A container that is restored up to its first instruction.
+/// A container from its restore until its pages need no server.
 pub(super) struct Restored<'a> {
     saved: &'a Unpacked,
     found: Container,
     pending: Arc<PendingStart>,
-    init: u32,
     /// Its former addresses, which it has on its loopback interface until it runs.
     borrowed: Option<[IpAddr; 2]>,
     socket: PathBuf,
@@ -162,20 +162,26 @@ impl Containers {
         if checkpoint.spec.deploy.kind == Kind::Stateless || checkpoint.lacks_layer() {
             return Ok(());
         }
-        let pending = self.locate_upper(container).await?;
-        let laid = self.lay_out(checkpoint, self.expect(container).await?, pending.is_some()).await;
-        if let Some(pending) = pending {
-            self.cancel_start(container, &pending).await;
-        }
-        laid
+        self.with_layer(container, |is_mounted| async move {
+            self.lay_out(checkpoint, self.expect(container).await?, is_mounted).await
+        })
+        .await
     }
 
-    /// Mounts the layer of a container that does not run, by a start that waits, if only that shows where the layer is.
-    pub(super) async fn locate_upper(&self, container: ContainerId) -> Result<Option<Arc<PendingStart>>, ErrorKind> {
+    /// Works on the layer of a container that does not run. If only a mount shows where the layer is, a start that waits mounts it
+    /// meanwhile, and `work` is told so.
+    pub(super) async fn with_layer<T, F: Future<Output = Result<T, ErrorKind>>>(
+        &self,
+        container: ContainerId,
+        work: impl FnOnce(bool) -> F,
+    ) -> Result<T, ErrorKind> {
         if self.expect(container).await?.upper().is_some() {
-            return Ok(None);
+            return work(false).await;
         }
-        self.begin_start(container, &NO_STDIO.map(str::to_owned)).await.map(Some)
+        self.begin_start(container, &NO_STDIO.map(str::to_owned)).await?;
+        let result = work(true).await;
+        self.cancel_starts(&[container]).await;
+        result
     }
 
     async fn lay_out(
@@ -207,30 +213,33 @@ impl Containers {
         }
         let starts = all(members.iter().map(|member| self.enter_saved(member))).await?;
         let deploys: Vec<_> = members.iter().map(|member| &member.spec.deploy).collect();
-        self.hold_loopback(&deploys, true).await?;
-        let restored = all(members.iter().zip(starts).enumerate().map(|(index, (one, start))| {
-            self.restore_saved(one, start, former.get(index).copied().filter(|its| *its != one.spec.deploy.address))
-        }))
-        .await?;
+        let opened = all(members.iter().zip(starts).enumerate().map(|(index, (one, start))| {
+            self.open_saved(one, start, former.get(index).copied().filter(|its| *its != one.spec.deploy.address))
+        }));
+        let (restores, restored): (Vec<_>, Vec<_>) = opened.await?.into_iter().unzip();
+        self.restore_processes(restores, async { Ok(()) }).await?;
+        let inits: Option<Vec<_>> = restored.iter().map(|one| one.pending.restore.process()).collect();
+        let inits = inits.ok_or(ErrorKind::NotRunning)?;
         let mut own: Vec<_> = deploys.iter().flat_map(|deploy| self.both_addresses(deploy.address)).collect();
         own.extend(deploys.iter().filter_map(|deploy| deploy.options.network.lan_address).map(IpAddr::V4));
-        let held: Vec<_> = restored.iter().map(|one| (Arc::clone(&one.pending), one.found.clone(), one.init)).collect();
+        let held: Vec<_> = restored.iter().map(|one| (Arc::clone(&one.pending), one.found.clone())).collect();
+        let roots = inits.clone();
         let mut stale = on_thread(move || {
-            held.iter().try_for_each(|(pending, found, _)| pending.await_files(found))?;
-            match &held.iter().map(|(.., init)| Tree::of(*init)).collect::<Result<Vec<_>, _>>()?[..] {
+            held.iter().try_for_each(|(pending, found)| pending.await_files(found))?;
+            match &roots.into_iter().map(Tree::of).collect::<Result<Vec<_>, _>>()?[..] {
                 [only] => Ok(vec![StaleConnections::of(only, &own)?]),
                 trees => Ok(StaleConnections::of_group(trees, &own)?),
             }
         })
         .await?;
-        self.hold_loopback(&deploys, false).await?;
         if restored.len() > 1 {
-            let starts: Vec<_> = restored.iter().map(|one| Arc::clone(&one.pending)).collect();
-            all(starts.into_iter().map(|pending| on_thread(move || pending.restore.finish()))).await?;
+            self.finish_restores(&deploys).await?;
             // Before a member waits on one: a shutdown, in place of the reset, would look like the end of its data.
             stale.drain(..).for_each(StaleConnections::reset);
+        } else {
+            self.hold_loopback(&deploys, false).await?;
         }
-        all(restored.iter().map(|one| self.release_restored(one, stale.pop()))).await?;
+        all(restored.iter().zip(inits).map(|(one, init)| self.release_restored(one, init, stale.pop()))).await?;
         Ok(restored)
     }
 
@@ -241,12 +250,13 @@ impl Containers {
         self.lay_out(saved, self.expect(saved.spec.deploy.container).await?, true).await.map(|()| pending)
     }
 
-    async fn restore_saved<'a>(
+    /// Unpacks a container's images, and serves its pages.
+    async fn open_saved<'a>(
         &self,
         saved: &'a Arc<Unpacked>,
         pending: Arc<PendingStart>,
         former: Option<Address>,
-    ) -> Result<Restored<'a>, ErrorKind> {
+    ) -> Result<(Restore, Restored<'a>), ErrorKind> {
         let (container, dir) = (saved.spec.deploy.container, saved.dir.path().to_owned());
         let (unpacked, images) = (Arc::clone(saved), self.work_dir(container).root().join("saved"));
         let (images, memory) = on_thread(move || unpacked.processes(images)).await?;
@@ -258,23 +268,17 @@ impl Containers {
         if let Some((addresses, holder)) = borrowed.zip(pending.restore.holder()) {
             netlink::set_loopback_addresses(holder, addresses, true).await?;
         }
-        let (start, pages, limits) = (Arc::clone(&pending), socket.clone(), self.config.site_limits(container)?);
+        let (deploy, start) = (saved.spec.deploy.clone(), Arc::clone(&pending));
         let slept = saved.info.asleep_since.as_ref().map(|since| since.elapsed(false));
-        let init = on_thread(move || {
-            start.restore.restore_stored((&images, &pages, Box::new(memory)), slept, || {
-                start.restore.confine(&limits)?;
-                start.restore.repair(|| checkpoint_dir::read_carried(&dir))
-            })?;
-            start.restore.complete()?;
-            start.restore.process().ok_or(ErrorKind::NotRunning)
-        })
-        .await?;
-        Ok(Restored { saved, found: self.expect(container).await?, pending, init, borrowed, socket, _server })
+        let restore =
+            Restore { deploy, start, dir, socket: socket.clone(), slept, origin: Origin::Saved(images, memory) };
+        Ok((restore, Restored { saved, found: self.expect(container).await?, pending, borrowed, socket, _server }))
     }
 
     async fn release_restored(
         &self,
         restored: &Restored<'_>,
+        init: u32,
         stale: Option<StaleConnections>,
     ) -> Result<(), ErrorKind> {
         let Deploy { container, address, .. } = restored.saved.spec.deploy;
@@ -285,12 +289,12 @@ impl Containers {
         self.record_running(container);
         self.routes.drop_outgoing(address).await;
         if let Some(addresses) = restored.borrowed
-            && let Err(cause) = netlink::set_loopback_addresses(restored.init, addresses, false).await
+            && let Err(cause) = netlink::set_loopback_addresses(init, addresses, false).await
         {
             tracing::warn!(%container, %cause, "the restored container keeps its former address on its loopback interface");
         }
         if restored.saved.info.asleep_since.is_some() {
-            await_due_timers(restored.init).await;
+            await_due_timers(init).await;
         }
         Ok(())
     }

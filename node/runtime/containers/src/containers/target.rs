@@ -12,13 +12,12 @@ use godwit_checkpoint::criu::packed;
 use godwit_checkpoint::pages;
 use godwit_options::error::chain;
 use godwit_protocol::container::Kind;
-use godwit_protocol::{ContainerId, Millis};
+use godwit_protocol::{Address, ContainerId, Millis};
 
 use super::checkpoint_dir::{self, CheckpointInfo, IMAGES};
-use super::needs::NeedsBook;
 use super::pending_start::PendingStart;
+use super::restore::{Origin, Restore};
 use super::{Containers, millis, spec_dir};
-use crate::admission::SiteLimits;
 use crate::blocking::on_thread;
 use crate::engine::{Container, Engine};
 use crate::logs::transfer::{self, LiveImport, Replay};
@@ -26,7 +25,7 @@ use crate::migration::file_sync::tmpfs::IncomingTmpfs;
 use crate::migration::file_sync::{Incoming, follow_known_log};
 use crate::migration::work_dir::WorkDir;
 use crate::network::{Range, outbound};
-use crate::{ErrorKind, Resumed, Spec, State};
+use crate::{Deploy, ErrorKind, Resumed, Spec, State};
 
 /// The exit code of a container that was removed while it ran: 128 + SIGKILL.
 pub(super) const KILLED: i64 = 137;
@@ -71,11 +70,8 @@ impl Containers {
         dir: PathBuf,
         files: PathBuf,
     ) -> Result<(), ErrorKind> {
-        if let Err(cause) = self.receive_log(container, Arc::clone(&pending), files.clone()).await {
-            // The engine has part of the log, and must start over.
-            self.cancel_start(container, &pending).await;
-            return Err(cause);
-        }
+        // After a failure the engine has part of the log, and must start over.
+        self.cancel_on_failure(&[container], self.receive_log(container, Arc::clone(&pending), files.clone())).await?;
         self.continue_file_sync(container).await?;
         self.receive_tmpfs(container, pending, dir, files).await
     }
@@ -209,30 +205,43 @@ impl Containers {
         if let Some(pending) = self.pending_starts.get(container).filter(|pending| pending.restore.is_restored()) {
             return Ok(pending);
         }
-        let job = self.restore_job(found, container, dir).await?;
-        let pending = Arc::clone(&job.pending);
-        let files = self.incoming().remove(&container);
-        let restored = on_thread(move || job.run(files, &pages));
-        let (restored, held) = tokio::join!(restored, self.hold_packets(spec.deploy.address));
-        if let Err(cause) = restored.and(held) {
-            self.cancel_start(container, &pending).await;
-            return Err(root_cause(&self.work_dir(container), cause));
+        let restore = self.restore_of_move(found, &spec.deploy, dir, pages).await?;
+        let pending = Arc::clone(&restore.start);
+        let restored = async {
+            let restoring = self.restore_processes(vec![restore], async { Ok(()) });
+            let (restored, held) = tokio::join!(restoring, self.hold_packets(spec.deploy.address));
+            restored.and(held)
+        };
+        match self.cancel_on_failure(&[container], restored).await {
+            Ok(()) => Ok(pending),
+            Err(cause) => Err(root_cause(&self.work_dir(container), cause)),
         }
-        Ok(pending)
     }
 
-    pub(super) async fn restore_job(
+    pub(super) async fn restore_of_move(
+        &self,
+        found: &Container,
+        deploy: &Deploy,
+        dir: PathBuf,
+        socket: PathBuf,
+    ) -> Result<Restore, ErrorKind> {
+        let arrival = Box::new(self.arrival(found, deploy.container, dir.clone()).await?);
+        let start = Arc::clone(&arrival.pending);
+        Ok(Restore { deploy: deploy.clone(), start, dir, socket, slept: None, origin: Origin::Move(arrival) })
+    }
+
+    /// Begins the start for a checkpoint directory, unless the container is prepared.
+    pub(super) async fn arrival(
         &self,
         found: &Container,
         container: ContainerId,
         dir: PathBuf,
-    ) -> Result<RestoreJob, ErrorKind> {
+    ) -> Result<Arrival, ErrorKind> {
         let info = CheckpointInfo::read(&dir, container)?;
         let stdio = info.stdio.clone().ok_or_else(|| ErrorKind::Incomplete(dir.clone()))?.streams();
-        let limits = self.config.site_limits(container)?;
         let pending = self.begin_start(container, &stdio).await?;
         let (engine, found, work_dir) = (self.engine.clone(), found.clone(), self.work_dir(container));
-        Ok(RestoreJob { engine, found, work_dir, pending, info, limits, range: self.config.range, dir })
+        Ok(Arrival { engine, found, work_dir, pending, info, range: self.config.range, dir })
     }
 
     /// Lets the container run, unless it runs or has run.
@@ -284,31 +293,6 @@ impl Containers {
         Ok(Resumed { copy_ms, start_ms: Millis(millis(started).0.saturating_sub(copy_ms.0)) })
     }
 
-    /// Lets the restored processes run. Cancels the start only if they certainly do not.
-    pub(super) async fn release_processes(
-        &self,
-        container: ContainerId,
-        found: &Container,
-        pending: &Arc<PendingStart>,
-    ) -> Result<(), ErrorKind> {
-        if let Err(cause) = self.check_driver(container).and_then(|()| self.owe_after_move(&found.spec()?.deploy)) {
-            self.cancel_start(container, pending).await;
-            return Err(cause);
-        }
-        if let Some(Err(cause)) = pending.restore.process().map(|pid| NeedsBook(&self.config).adopt(container, pid)) {
-            tracing::warn!(%container, %cause, "cannot keep the container's record of needs: it needs all of this machine");
-        }
-        self.before_member_runs(container);
-        let (start, found) = (Arc::clone(pending), found.clone());
-        let Err(cause) = on_thread(move || start.release(&found)).await else { return Ok(()) };
-        match cause {
-            // They may run. The next call finds out, as after a restart of godwit.
-            ErrorKind::Deadline(_) => drop(self.pending_starts.remove(container)),
-            _ => self.cancel_start(container, pending).await,
-        }
-        Err(cause)
-    }
-
     /// Notes that the container has run here. Queries go to the engine again, which answers once the OCI runtime has returned.
     pub(super) fn record_running(&self, container: ContainerId) {
         let work_dir = self.work_dir(container);
@@ -335,9 +319,7 @@ impl Containers {
         .await?;
         self.end_early_memory(container).await?;
         self.keep_prepared(container).await;
-        while let Some(pending) = self.pending_start(container).await? {
-            self.cancel_start(container, &pending).await;
-        }
+        self.end_starts(container).await?;
         match self.find(container).await?.map(|found| found.state) {
             Some(State::Running) if !elsewhere => return Err(ErrorKind::StillRunning),
             Some(State::Ended { code }) if !elsewhere => return Err(ErrorKind::AlreadyRan { code }),
@@ -368,32 +350,19 @@ pub(super) fn root_cause(work_dir: &WorkDir, cause: ErrorKind) -> ErrorKind {
     }
 }
 
-/// The blocking part of a restore.
-pub(super) struct RestoreJob {
+/// A container at its target, whose checkpoint has arrived. All calls block.
+pub(super) struct Arrival {
     engine: Arc<dyn Engine>,
     found: Container,
     work_dir: WorkDir,
     pending: Arc<PendingStart>,
     info: CheckpointInfo,
-    limits: SiteLimits,
     range: Range,
     /// The checkpoint directory.
     dir: PathBuf,
 }
 
-impl RestoreJob {
-    fn run(self, files: Option<Incoming>, pages: &Path) -> Result<(), ErrorKind> {
-        let began = Instant::now();
-        let (replay, store) = self.load(files)?;
-        let kept = began.elapsed();
-        self.restore(pages, store)?;
-        self.rebuild_connections()?;
-        // Last, so that the engine writes the log while CRIU restores.
-        replay.map_or(Ok(()), Replay::written)?;
-        tracing::debug!(?kept, restored = ?began.elapsed(), "containers.restored");
-        Ok(())
-    }
-
+impl Arrival {
     /// Puts files and images in place. Returns the import of the log, and the pages that are here.
     pub(super) fn load(&self, files: Option<Incoming>) -> Result<(Option<Replay>, Box<dyn pages::Store>), ErrorKind> {
         let images = self.dir.join(IMAGES);
@@ -407,20 +376,17 @@ impl RestoreJob {
         })
     }
 
-    pub(super) fn restore(&self, pages: &Path, store: Box<dyn pages::Store>) -> Result<(), ErrorKind> {
-        self.engine.check_mounts(&self.found.id)?;
-        self.pending.restore.restore(&self.dir.join(IMAGES), pages, store)?;
-        self.pending.restore.confine(&self.limits)?;
-        self.pending.restore.repair(|| checkpoint_dir::read_carried(&self.dir))
+    pub(super) fn check_mounts(&self) -> Result<(), ErrorKind> {
+        self.engine.check_mounts(&self.found.id)
     }
 
-    pub(super) fn rebuild_connections(&self) -> Result<(), ErrorKind> {
+    pub(super) fn adopt_flows(&self, address: Address) -> Result<(), ErrorKind> {
         if let Some(flows) = checkpoint_dir::read_flows(&self.dir)?
-            && let Err(error) = outbound::adopt(self.range, self.found.spec()?.deploy.address.0, &flows)
+            && let Err(error) = outbound::adopt(self.range, address.0, &flows)
         {
             tracing::warn!(%error, "cannot create conntrack entries: UDP flows to the outside get a new address");
         }
-        self.pending.restore.rebuild_connections(&self.dir)
+        Ok(())
     }
 
     /// Applies the last file changes and the rest of the log. Returns none if the container is restored already.

@@ -51,8 +51,8 @@ impl SleepStart {
 }
 
 impl PendingRestore {
-    /// [Restores](Self::restore) from a copy of a stored checkpoint's images, and calls `repair`. A sleeper's clocks and timers advance.
-    pub(crate) fn restore_stored(
+    /// [Restores](Self::restore) and calls `repair`. The clocks and timers advance by `slept`, for which the images must be a copy.
+    pub(crate) fn restore_after(
         &self,
         (images, source, pages): (&Path, &Path, Box<dyn Store>),
         slept: Option<Duration>,

@@ -17,13 +17,13 @@ use std::collections::BTreeMap;
 use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
 use godwit_checkpoint::inventory::Obstacle;
-use godwit_protocol::ContainerId;
+use godwit_protocol::{Address, ContainerId};
 
 pub(crate) use self::ipc::SharedIpc;
 use super::Containers;
 use crate::engine::Container;
 use crate::traits::{GroupStep, MemberPaths};
-use crate::{ErrorKind, Frozen, Spec};
+use crate::{Deploy, ErrorKind, Frozen, Spec};
 
 /// A member during one step.
 struct Member<'a> {
@@ -45,9 +45,9 @@ pub(super) fn all<'a, T: Send + 'a>(
 }
 
 /// Sorts the members' work by network namespace. Within one it must not overlap, because closed connections belong to no member.
-fn by_network<'a, T>(work: impl Iterator<Item = (&'a Member<'a>, T)>) -> std::vec::IntoIter<Vec<T>> {
+pub(super) fn by_network<T>(work: impl Iterator<Item = (Address, T)>) -> std::vec::IntoIter<Vec<T>> {
     let mut networks = BTreeMap::<_, Vec<T>>::new();
-    work.for_each(|(member, item)| networks.entry(member.spec.deploy.address).or_default().push(item));
+    work.for_each(|(address, item)| networks.entry(address).or_default().push(item));
     Vec::from_iter(networks.into_values()).into_iter()
 }
 
@@ -60,15 +60,20 @@ fn of_member(obstacle: Obstacle, name: &str) -> Obstacle {
     Obstacle { process: Some(process), ..obstacle }
 }
 
+/// Adds a member's name to an obstacle or a failure of CRIU.
+pub(super) fn blame(member: &Deploy, cause: ErrorKind) -> ErrorKind {
+    let name = &member.name;
+    match cause {
+        _ if member.options.group.is_none() => cause,
+        ErrorKind::Obstacle(obstacle) => of_member(*obstacle, name).into(),
+        ErrorKind::Criu { reason } => ErrorKind::Criu { reason: format!("{name}: {reason}") },
+        other => other,
+    }
+}
+
 impl Member<'_> {
-    /// Adds the member's name to an obstacle or a failure of CRIU.
     fn blame(&self, cause: ErrorKind) -> ErrorKind {
-        let name = &self.spec.deploy.name;
-        match cause {
-            ErrorKind::Obstacle(obstacle) => of_member(*obstacle, name).into(),
-            ErrorKind::Criu { reason } => ErrorKind::Criu { reason: format!("{name}: {reason}") },
-            other => other,
-        }
+        blame(&self.spec.deploy, cause)
     }
 }
 

@@ -263,7 +263,8 @@ impl Containers {
         }));
         let (shared, dumped) = tokio::join!(refuse_shared(members, false), dumps);
         tracing::debug!(frozen_ms, dumped_ms = millis(started).0, "group.dumped");
-        let networks = by_network(members.iter().zip(shared.and(dumped)?.into_iter().enumerate()));
+        let addresses: Vec<_> = members.iter().map(|member| member.spec.deploy.address).collect();
+        let networks = by_network(addresses.into_iter().zip(shared.and(dumped)?.into_iter().enumerate()));
         let captured = all(networks.map(|dumps| add_connections(freezes, dumps))).await?;
         Ok(BTreeMap::from_iter(captured.into_iter().flatten()).into_values().collect())
     }

@@ -3,17 +3,14 @@
 //! A member that has exited is prepared like the others, and receives its files and its log. Its start is cancelled once they run.
 
 use std::fs;
-use std::sync::Arc;
 use std::time::Instant;
 
-use futures::TryFutureExt;
 use futures::future::join_all;
 use godwit_protocol::ContainerId;
 
 use super::source::deploys;
-use super::{Member, all, by_network, containers};
+use super::{Member, all, containers};
 use crate::blocking::on_thread;
-use crate::containers::pending_start::PendingStart;
 use crate::containers::target::{KILLED, root_cause};
 use crate::containers::{Containers, spec_dir};
 use crate::logs::transfer::Replay;
@@ -55,12 +52,6 @@ impl Containers {
             || self.stopped_flag(container).exists()
     }
 
-    /// The start of a member that is restored, and waits for its release.
-    fn held(&self, member: &Member<'_>) -> Option<Arc<PendingStart>> {
-        let pending = self.pending_starts.get(member.paths.container)?;
-        (pending.restore.is_ready_or_held() && pending.restore.holder().is_none()).then_some(pending)
-    }
-
     pub(super) async fn restore_group(&self, paths: &[MemberPaths]) -> Result<(), ErrorKind> {
         let members = all(paths.iter().map(|paths| self.member(paths))).await?;
         if members.iter().any(|member| self.has_run(member)) { Ok(()) } else { self.restore_members(&members).await }
@@ -73,46 +64,20 @@ impl Containers {
             return all(members.iter().map(|one| self.complete_files(&one.found, &one.paths.dir))).await.map(drop);
         }
         let (exited, running): (Vec<_>, Vec<_>) = members.iter().partition(|member| member.exit_code.is_some());
-        if running.iter().any(|member| self.held(member).is_none()) {
+        let starts: Vec<_> = running.iter().map(|member| member.paths.container).collect();
+        let held: Vec<_> = starts.iter().copied().filter(|id| self.held_start(*id).is_some()).collect();
+        if held.len() < starts.len() {
             // After an interrupted restore the files are written again, which no restored member may have open.
-            join_all(
-                running.iter().filter(|member| self.held(member).is_some()).map(|member| self.cancel_member(member)),
-            )
-            .await;
+            self.cancel_starts(&held).await;
         }
-        let Err(cause) = self.restore_side_by_side(&running, &exited).await else { return Ok(()) };
-        join_all(running.iter().map(|member| self.cancel_member(member))).await;
-        Err(root_cause(&self.work_dir(members[0].paths.container), cause))
-    }
-
-    async fn restore_side_by_side(&self, running: &[&Member<'_>], exited: &[&Member<'_>]) -> Result<(), ErrorKind> {
-        let began = Instant::now();
-        let jobs =
-            all(running.iter().map(|one| self.restore_job(&one.found, one.paths.container, one.paths.dir.clone())))
-                .await?;
-        let deploys: Vec<_> =
-            running.iter().filter(|member| self.held(member).is_none()).map(|member| &member.spec.deploy).collect();
-        let loading = all(running.iter().zip(jobs).map(|(member, job)| {
-            let files = self.incoming().remove(&member.paths.container);
-            on_thread(move || job.load(files).map(|loaded| (job, loaded)))
+        let restores = all(running.iter().map(|one| {
+            self.restore_of_move(&one.found, &one.spec.deploy, one.paths.dir.clone(), one.paths.socket.clone())
         }));
         let completing = all(exited.iter().map(|member| self.complete_exited(member)));
-        let (held, completed, loaded) = tokio::join!(self.hold_loopback(&deploys, true), completing, loading);
-        let (loaded, kept) = (held.and(completed).and(loaded)?, began.elapsed());
-        let restored = all(running.iter().zip(loaded).map(|(member, (job, (replay, store)))| {
-            let pages = member.paths.socket.clone();
-            on_thread(move || {
-                job.restore(&pages, store)?;
-                replay.map_or(Ok(()), Replay::written).map(|()| job)
-            })
-            .map_err(|cause| member.blame(cause))
-        }))
-        .await?;
-        tracing::debug!(?kept, restored = ?began.elapsed(), "group.restored");
-        let networks = by_network(running.iter().copied().zip(restored));
-        all(networks.map(|jobs| on_thread(move || jobs.iter().try_for_each(|job| job.rebuild_connections()))))
-            .await
-            .map(drop)
+        let completing = async { completing.await.map(drop) };
+        let restored = async { self.restore_processes(restores.await?, completing).await };
+        let restored = self.cancel_on_failure(&starts, restored).await;
+        restored.map_err(|cause| root_cause(&self.work_dir(members[0].paths.container), cause))
     }
 
     /// Gives a member that has exited its last files, once.
@@ -122,19 +87,13 @@ impl Containers {
         if marker.exists() {
             return Ok(());
         }
-        let job = self.restore_job(&member.found, container, member.paths.dir.clone()).await?;
+        let arrival = self.arrival(&member.found, container, member.paths.dir.clone()).await?;
         let files = self.incoming().remove(&container);
         on_thread(move || {
-            job.apply_files_and_log(files)?.map_or(Ok(()), Replay::written)?;
+            arrival.apply_files_and_log(files)?.map_or(Ok(()), Replay::written)?;
             fs::write(&marker, "").map_err(ErrorKind::io("write", &marker))
         })
         .await
-    }
-
-    async fn cancel_member(&self, member: &Member<'_>) {
-        if let Some(pending) = self.pending_starts.get(member.paths.container) {
-            self.cancel_start(member.paths.container, &pending).await;
-        }
     }
 
     /// Lets all members run. Once one has, the group has: a member that then cannot be resumed counts as killed.
@@ -159,8 +118,7 @@ impl Containers {
             }
             self.restore_members(&members).await?;
             all(members.iter().map(|member| self.await_files(member))).await?;
-            self.hold_loopback(&deploys(&members), false).await?;
-            self.finish_members(&members).await?;
+            self.finish_restores(&deploys(&members)).await?;
             if members.iter().all(|member| member.as_files) {
                 self.pod_runs().rewind(&containers(paths)).await?;
                 self.adopt_sleep(&containers(paths)).await?;
@@ -187,26 +145,13 @@ impl Containers {
         on_thread(move || pending.map_or(Ok(()), |pending| pending.await_files(&found))).await
     }
 
-    /// Takes all members through CRIU's last steps and the check of their confinement, while the group can still go back.
-    async fn finish_members(&self, members: &[Member<'_>]) -> Result<(), ErrorKind> {
-        let finished = all(members.iter().filter_map(|member| {
-            let pending = self.held(member)?;
-            Some(on_thread(move || pending.restore.finish()).map_err(|cause| member.blame(cause)))
-        }))
-        .await;
-        if finished.is_err() {
-            join_all(members.iter().map(|member| self.cancel_member(member))).await;
-        }
-        finished.map(drop)
-    }
-
     async fn release_member(&self, member: &Member<'_>) -> Result<(), ErrorKind> {
         let container = member.paths.container;
         if member.as_files {
             // With all its volumes, also those that another member has carried.
             return self.start_fenced(container, &self.expect(container).await?).await;
         }
-        let pending = self.held(member).ok_or(ErrorKind::NotRunning)?;
+        let pending = self.held_start(container).ok_or(ErrorKind::NotRunning)?;
         self.release_processes(container, &member.found, &pending).await?;
         self.record_running(container);
         Ok(())
@@ -219,7 +164,7 @@ impl Containers {
         for (member, cause) in failed {
             let (container, name) = (member.paths.container, &member.spec.deploy.name);
             tracing::error!(%container, name, %cause, "a member has lost its memory: it cannot be resumed, and its group runs already");
-            self.cancel_member(member).await;
+            self.cancel_starts(&[container]).await;
             self.note_lost(container)?;
             self.set_stopped_flag(container, KILLED)?;
             // Its start may have had the packets of a shared address held again.
@@ -243,9 +188,7 @@ impl Containers {
     /// Ends the start of a member that has exited, if its group has run.
     pub(in crate::containers) async fn settle_exited(&self, container: ContainerId) -> Result<(), ErrorKind> {
         if self.stopped_flag(container).exists() {
-            while let Some(pending) = self.pending_start(container).await? {
-                self.cancel_start(container, &pending).await;
-            }
+            self.end_starts(container).await?;
             self.engine.clear_cancelled_start(container).await?;
             self.target_work_dir(container).clear();
         }

@@ -131,7 +131,7 @@ impl SleepCheckpoint {
     }
 
     /// Copies the dump to the tmpfs on which CRIU works.
-    pub(super) fn unpack(&self, deploy: &Deploy, to: &Path) -> Result<(), ErrorKind> {
+    pub fn unpack(&self, deploy: &Deploy, to: &Path) -> Result<(), ErrorKind> {
         let mut room = deploy.memory_bound().0.saturating_add(IMAGES_MAX);
         copy_dump(&self.dump(), to, &mut room).map_err(ErrorKind::io("copy the checkpoint to", to))
     }

@@ -225,9 +225,7 @@ impl Containers {
     pub(super) async fn end_member(&self, container: ContainerId) -> Result<(), ErrorKind> {
         // An engine may forget that a container has run when a later start is cancelled.
         self.set_stopped_flag(container, KILLED)?;
-        while let Some(pending) = self.pending_start(container).await? {
-            self.cancel_start(container, &pending).await;
-        }
+        self.end_starts(container).await?;
         let work_dir = self.work_dir(container);
         let Some(record) = FreezeRecord::read(&work_dir)? else {
             // The guard outlives a start that has ended while the site was down.

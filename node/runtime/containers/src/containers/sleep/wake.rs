@@ -18,10 +18,11 @@ use super::checkpoint::Processes;
 use super::reach;
 use crate::blocking::on_thread;
 use crate::containers::Containers;
-use crate::containers::checkpoint_dir::{self, IMAGES};
+use crate::containers::checkpoint_dir::IMAGES;
 use crate::containers::group::all;
 use crate::containers::images::lacking_room;
 use crate::containers::pending_start::PendingStart;
+use crate::containers::restore::{Origin, Restore};
 use crate::migration::restore::Completion;
 use crate::migration::saved::PageServer;
 use crate::migration::slept::await_due_timers;
@@ -190,38 +191,20 @@ impl Containers {
             let (checkpoint, shm) = (self.sleepers.checkpoint(member.container), self.carried_shm(member.container)?);
             on_thread(move || shm.map_or(Ok(()), |shm| checkpoint.restore_shm(&shm))).await?;
         }
-        self.hold_loopback(&deploys, true).await?;
         let since = members.iter().find_map(|member| member.processes.since.as_ref());
         let slept = since.map(|since| since.elapsed(self.sleepers.has_rebooted(sleep)));
-        all(members.iter().zip(starts).map(|(member, start)| self.restore_member(member, Arc::clone(start), slept)))
-            .await?;
-        // One after the other, because members may share a network namespace. The checkpoint's flows to the outside are not adopted:
-        // their translations may have expired during the sleep.
-        for (Deploy { container, .. }, start) in deploys.iter().zip(starts.iter().cloned()) {
-            let dir = self.dump_dir(*container);
-            on_thread(move || start.restore.rebuild_connections(&dir)).await?;
-        }
-        self.hold_loopback(&deploys, false).await?;
-        all(starts.iter().cloned().map(|start| on_thread(move || start.restore.finish()))).await.map(drop)
-    }
-
-    async fn restore_member(
-        &self,
-        member: &Waking,
-        start: Arc<PendingStart>,
-        slept: Option<Duration>,
-    ) -> Result<(), ErrorKind> {
-        let (deploy, socket, pages) = (member.deploy.clone(), member.socket.clone(), member.pages.clone());
-        let (checkpoint, dir) = (self.sleepers.checkpoint(deploy.container), self.dump_dir(deploy.container));
-        let limits = self.config.site_limits(deploy.container)?;
-        let restored = on_thread(move || {
-            checkpoint.unpack(&deploy, &dir)?;
-            start.restore.restore_stored((&dir.join(IMAGES), &socket, Box::new(pages)), slept, || {
-                start.restore.confine(&limits)?;
-                start.restore.repair(|| checkpoint_dir::read_carried(&dir))
-            })
-        });
-        restored.await.map_err(|cause| if member.pages.is_damaged() { damaged() } else { cause })
+        let restores = Vec::from_iter(members.iter().zip(starts).map(|(member, start)| Restore {
+            deploy: member.deploy.clone(),
+            start: Arc::clone(start),
+            dir: self.dump_dir(member.deploy.container),
+            socket: member.socket.clone(),
+            slept,
+            origin: Origin::Sleep(self.sleepers.checkpoint(member.deploy.container), member.pages.clone()),
+        }));
+        let restored = self.restore_processes(restores, async { Ok(()) }).await;
+        restored
+            .map_err(|cause| if members.iter().any(|member| member.pages.is_damaged()) { damaged() } else { cause })?;
+        self.finish_restores(&deploys).await
     }
 
     /// Lets a restored member run, unless it has run already.
@@ -291,9 +274,7 @@ impl Containers {
             let found = self.expect(container).await?;
             found.pid.and_then(|pid| godwit_checkpoint::criu::Tree::of(pid).ok()).inspect(|tree| tree.kill());
         }
-        while let Some(start) = self.pending_start(container).await? {
-            self.cancel_start(container, &start).await;
-        }
+        self.end_starts(container).await?;
         if work_dir.guard().exists() || work_dir.lost().exists() || work_dir.ran().exists() {
             drop(self.engine.stop(&self.expect(container).await?.with_short_stop()?).await);
         }

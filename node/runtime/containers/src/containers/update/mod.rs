@@ -195,21 +195,14 @@ impl Containers {
 
     /// The directory of the writable layer of a container that does not run.
     async fn stopped_layer(&self, container: ContainerId) -> Result<Option<PathBuf>, ErrorKind> {
-        let pending = self.locate_upper(container).await?;
-        let upper = self.expect(container).await.map(|found| found.upper());
-        if let Some(pending) = pending {
-            self.cancel_start(container, &pending).await;
-        }
-        upper
+        self.with_layer(container, |_| async move { self.expect(container).await.map(|found| found.upper()) }).await
     }
 
     /// Has our OCI runtime note the layer of a member that may move with its group before it has run.
     pub(super) async fn note_member_layer(&self, spec: &Spec) -> Result<(), ErrorKind> {
         let container = spec.deploy.container;
-        if spec.deploy.options.group.is_some()
-            && let Some(pending) = self.locate_upper(container).await?
-        {
-            self.cancel_start(container, &pending).await;
+        let has_started = |is_mounted: bool| std::future::ready(Ok(is_mounted));
+        if spec.deploy.options.group.is_some() && self.with_layer(container, has_started).await? {
             self.work_dir(container).clear();
         }
         Ok(())
