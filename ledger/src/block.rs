@@ -106,12 +106,6 @@ pub const fn tolerated(validators: usize) -> usize {
     validators.saturating_sub(1) / 3
 }
 
-/// Whether validators of which nothing is heard may decide something, with as many liars among the others as there can be.
-#[must_use]
-pub const fn may_decide(unheard: usize, of: usize) -> bool {
-    is_quorum(unheard + tolerated(of), of)
-}
-
 /// The hash of a sorted validator set, as headers carry it.
 #[must_use]
 pub fn validators_hash(validators: &[SiteId]) -> Hash {

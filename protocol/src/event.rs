@@ -29,7 +29,7 @@ use crate::vote::Height;
 /// One change that a block made. A block's events are in the order in which they occurred.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-#[allow(clippy::large_enum_variant)] // `Opened` holds its offer unboxed in the released API
+#[allow(clippy::large_enum_variant)] // events are short-lived, so boxing the offer of `Opened` would gain nothing
 pub enum Event {
     /// A container entered the mesh.
     Registered {

@@ -506,13 +506,13 @@ fn an_audit_tells_an_honest_ledger_from_a_bad_one() {
         members: List::first([founder]),
     };
     let none: [io::Result<Vec<u8>>; 0] = [];
-    let honest = audit::audit_blocks(&genesis.clone().into(), None, none, &mut |_, _| ());
+    let honest = audit::audit_blocks(&genesis.clone().into(), Default::default(), none, &mut |_, _| (), &mut |_, _| ());
     console::set_colors_enabled(false);
     assert!(audit::audited_text(&honest, &[]).ends_with("audit: OK\n"));
     let json = serde_json::to_value(&honest).unwrap();
     assert_eq!((json["verdict"].as_str(), json["signatures"].as_u64()), (Some("ok"), Some(0)));
     let torn: [io::Result<Vec<u8>>; 1] = [Err(io::Error::other("a torn page"))];
-    let torn = audit::audit_blocks(&genesis.clone().into(), None, torn, &mut |_, _| ());
+    let torn = audit::audit_blocks(&genesis.clone().into(), Default::default(), torn, &mut |_, _| (), &mut |_, _| ());
     let json = serde_json::to_value(&torn).unwrap();
     assert_eq!((json["verdict"].as_str(), json["height"].as_u64()), (Some("bad"), Some(1)));
     assert!(json["reason"].as_str().unwrap().contains("a torn page"), "{json}");

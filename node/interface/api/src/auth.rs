@@ -5,12 +5,8 @@ use std::io::Read;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-use axum::extract::{Request, State};
+use axum::extract::Request;
 use axum::http::header::AUTHORIZATION;
-use axum::middleware::Next;
-use axum::response::{IntoResponse, Response};
-
-use super::error::{ApiProblem, Kind};
 
 /// Shorter ones can be guessed; `godwit init` writes 64 hexadecimal digits.
 const SHORTEST: usize = 32;
@@ -92,16 +88,6 @@ impl Token {
             .and_then(|value| value.strip_prefix("Bearer "))
             .is_some_and(|text| blake3::hash(text.as_bytes()) == self.0)
     }
-}
-
-/// Middleware: lets a request pass that carries the token.
-pub async fn require(State(token): State<Token>, request: Request, next: Next) -> Response {
-    if token.admits(&request) {
-        return next.run(request).await;
-    }
-    ApiProblem::new(Kind::Unauthorized, "the bearer token is missing or wrong")
-        .remedy("send the header `authorization: Bearer TOKEN` with the content of the site's token file")
-        .into_response()
 }
 
 #[cfg(test)]

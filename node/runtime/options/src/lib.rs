@@ -94,8 +94,6 @@ const TMPFS_OPTIONS: [&str; 11] =
 
 /// How a container is run, beyond its image, command, environment and limits. None of this is in the ledger, except the added
 /// capabilities, the networks and the names of volumes.
-// Programs build this struct field by field, so it gets no new one. A new option goes into a type that can grow: `host` for
-// what the site provides or does for the container, `network`, `group` or `pod_member`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct RunOptions {

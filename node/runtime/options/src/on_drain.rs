@@ -1,4 +1,4 @@
-//! A container's choice for drains. It is a label, so that it travels in the released form of [`RunOptions`].
+//! A container's choice for drains. It is a label, and is stored as one in [`RunOptions`].
 
 use clap::ValueEnum;
 use godwit_protocol::handoff::files::RestartOnDrain;

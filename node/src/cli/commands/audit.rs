@@ -149,7 +149,7 @@ pub async fn audit(
             |block: &Block, applied: &Applied| chronicle.iter_mut().for_each(|it| it.follow(block, applied));
         let mut progress = |at, took| shown.set_message(progress_text(at, took));
         // A block below the first one does not belong there, and is found.
-        (source.blocks(0, |blocks| audit_trusting(&genesis, trusted, blocks, &mut progress, &mut observe)), chronicle)
+        (source.blocks(0, |blocks| audit_blocks(&genesis, trusted, blocks, &mut progress, &mut observe)), chronicle)
     })
     .await?;
     bar.finish_and_clear();
@@ -192,19 +192,6 @@ pub async fn audit(
 
 /// Verifies blocks from height 1 on, and reports the position and elapsed time to `progress`.
 pub fn audit_blocks<B, E>(
-    genesis: &VersionedGenesis,
-    checkpoint: Option<Checkpoint>,
-    blocks: impl IntoIterator<Item = Result<B, E>>,
-    progress: &mut dyn FnMut(Progress, Duration),
-) -> Audited
-where
-    B: Into<Stored>,
-    E: Into<Box<dyn std::error::Error + Send + Sync>>,
-{
-    audit_trusting(genesis, (checkpoint, Accepted::default()), blocks, progress, &mut |_, _| ())
-}
-
-fn audit_trusting<B, E>(
     genesis: &VersionedGenesis,
     (checkpoint, accepted): (Option<Checkpoint>, Accepted),
     blocks: impl IntoIterator<Item = Result<B, E>>,

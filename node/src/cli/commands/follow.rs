@@ -3,7 +3,6 @@
 use std::path::Path;
 
 use clap::Args;
-use godwit_config::Config;
 use godwit_daemon::observer::{self, Followed};
 use godwit_ledger::recover::Break;
 use godwit_project::terminal::error::CliError;
@@ -50,18 +49,6 @@ pub async fn follow(args: &FollowArgs, config: Option<&Path>, out: Out) -> Resul
         Some(until) => Err(CliError::Verdict(format!("stopped before block {until}; run the command again to go on"))),
         None => Ok(()),
     }
-}
-
-/// Follows the ledger until a signal stops it or the block at height `until` is stored.
-///
-/// # Errors
-/// The error that prevented the start or stopped the observer.
-pub async fn follow_ledger(
-    config: Config,
-    until: Option<u64>,
-    on_progress: &mut (dyn FnMut(&Followed) + Send),
-) -> Result<Followed, CliError> {
-    observer::follow(config, until, on_progress).await.map_err(failed)
 }
 
 fn failed(error: anyhow::Error) -> CliError {

@@ -40,7 +40,7 @@ pub enum PrefetchError {
     /// A task's memory cannot be read.
     #[error("read the memory of a frozen task")]
     Read(#[from] dirty::Error),
-    /// The bytes are not in the format that [`pack`] writes.
+    /// The bytes are not in the format that [`MissingPages::pack_shortest`] writes.
     #[error("the prefetched pages are corrupt or have an unsupported version")]
     Malformed,
     /// Compression failed.
@@ -48,21 +48,13 @@ pub enum PrefetchError {
     Compress(#[source] io::Error),
 }
 
-/// Packs at most 128 of the pages that are neither in the images nor `valid`. `tasks` has each task's pid in the images
-/// and its pid on this host. The tasks must be frozen.
-///
-/// # Errors
-/// [`PrefetchError`].
-pub fn pack(images: &Path, tasks: &[(i32, i32)], valid: &Valid) -> Result<Vec<u8>, PrefetchError> {
-    MissingPages::of(images, tasks, valid)?.pack_shortest()
-}
-
 /// Runs of pages that a target lacks, the shortest first. Each has its task's pid in the images, and on this host.
 #[derive(Clone, Debug, Default)]
 pub struct MissingPages(pub(super) VecDeque<(i32, i32, Range<u64>)>);
 
 impl MissingPages {
-    /// The pages that are neither in the images nor `valid`.
+    /// The pages that are neither in the images nor `valid`. `tasks` has each task's pid in the images and its pid on this
+    /// host. The tasks must be frozen.
     pub fn of(images: &Path, tasks: &[(i32, i32)], valid: &Valid) -> Result<Self, PrefetchError> {
         let mut runs = Vec::new();
         // Zombies have no memory.
@@ -112,7 +104,7 @@ impl MissingPages {
     }
 }
 
-/// Decodes the output of [`pack`] into a store that falls back to `rest` for other pages.
+/// Decodes the output of [`MissingPages::pack_shortest`] into a store that falls back to `rest` for other pages.
 ///
 /// # Errors
 /// [`PrefetchError::Malformed`].
@@ -216,7 +208,7 @@ mod tests {
     #[test]
     fn a_zombie_keeps_no_page_of_others_from_going_along() {
         let images = tempfile::tempdir().unwrap();
-        let packed = pack(images.path(), &[(7, 1)], &Valid::new()).unwrap();
+        let packed = MissingPages::of(images.path(), &[(7, 1)], &Valid::new()).unwrap().pack_shortest().unwrap();
         assert!(unpack(&packed, Box::new(MemoryStore::default())).unwrap().ranges(7).is_empty());
     }
 

@@ -1,7 +1,7 @@
 //! Admission: the [`Policy`] that judges a specification, and the [`Gate`] that holds the engine to its verdict.
 //!
 //! Invariant: a site's runtime creates a container only while an [`Admitted`] for exactly that specification exists, and only
-//! [`Gate::admit`] makes one. The proof is not an argument, because the runtime's traits have released signatures.
+//! [`Gate::admit`] makes one.
 
 mod entry_ports;
 mod policy;

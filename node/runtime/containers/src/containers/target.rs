@@ -22,7 +22,7 @@ use crate::blocking::on_thread;
 use crate::engine::{Container, Engine};
 use crate::logs::transfer::{self, LiveImport, Replay};
 use crate::migration::file_sync::tmpfs::IncomingTmpfs;
-use crate::migration::file_sync::{Incoming, follow_known_log};
+use crate::migration::file_sync::{Incoming, follow_log};
 use crate::migration::work_dir::WorkDir;
 use crate::network::{Range, outbound};
 use crate::{Deploy, ErrorKind, Resumed, Spec, State};
@@ -150,7 +150,7 @@ impl Containers {
                 return Ok(());
             }
             let Some(replay) = pending.replay(&engine, &found, &work_dir)? else { return Ok(()) };
-            let (import, settling) = follow_known_log(replay, &source, known)?;
+            let (import, settling) = follow_log(replay, &source, known)?;
             // From here on a discard ends it.
             *pending.log() = Some(import);
             settling.wait()

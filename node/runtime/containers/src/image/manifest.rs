@@ -2,7 +2,7 @@
 //! lists one manifest for each platform.
 //!
 //! `oci-spec` requires a schema version, and a media type, size and well-formed digest in every descriptor. These types accept any
-//! archive that names its blobs, and are part of the released interface.
+//! archive that names its blobs.
 
 use std::collections::HashMap;
 

@@ -19,7 +19,7 @@ fn audited(mesh: &Mesh, period: Period) -> (AuditSummary, Chronicle) {
     let genesis = VersionedGenesis::of_mesh(mesh.state.founding(), &mesh.state.mesh()).unwrap();
     let mut chronicle = Chronicle::new(&genesis.body, period, true);
     let blocks = mesh.chain.iter().cloned().map(Ok::<_, std::io::Error>);
-    match audit_trusting(&genesis, Default::default(), blocks, &mut |_, _| (), &mut |block, applied| {
+    match audit_blocks(&genesis, Default::default(), blocks, &mut |_, _| (), &mut |block, applied| {
         chronicle.follow(block, applied)
     }) {
         Audited::Ok(summary) => (summary, chronicle),
@@ -168,7 +168,7 @@ fn an_audit_stops_at_a_recovery_until_it_has_its_hash_and_then_names_it() {
     let hash = chain[1].block.header.hash();
     let accepting = |hash: Hash| {
         let blocks = chain.iter().cloned().map(Ok::<_, std::io::Error>);
-        audit_trusting(&genesis, (None, Accepted::new([hash], [])), blocks, &mut |_, _| (), &mut |_, _| ())
+        audit_blocks(&genesis, (None, Accepted::new([hash], [])), blocks, &mut |_, _| (), &mut |_, _| ())
     };
     let stopped = serde_json::to_value(accepting(Hash::ZERO)).unwrap();
     assert_eq!(stopped, serde_json::json!({ "verdict": "recovery", "height": 2, "block": hash }));

@@ -21,7 +21,7 @@ use crate::engine::Container;
 use crate::monitor::devices::{self, Measured};
 use crate::{Answer, ErrorKind, State};
 
-/// The measurements for offers that the released traits lack.
+/// The measurements of devices and files for offers.
 pub trait DeviceOps: Send + Sync {
     /// The host's devices, and each container's use of them.
     fn host_devices(&self) -> Answer<'_, HostDevices>;

@@ -26,8 +26,8 @@ pub use allocator::serve_allocations;
 use godwit_layer::Form;
 pub use source::{FinalSync, Outgoing};
 pub(super) use target::open;
-pub use target::{Incoming, Settling, Syncing, apply, follow_log};
-pub(crate) use target::{apply_at, follow_known_log};
+pub use target::{Incoming, Settling, Syncing, apply};
+pub(crate) use target::{apply_at, follow_log};
 
 /// In place of a tree's number.
 const LOG: u8 = u8::MAX;
@@ -245,7 +245,7 @@ mod tests {
             }
         });
         let replay = Replay::new(Output::conmon(&log).unwrap(), directory.path()).unwrap();
-        let (_import, settling) = follow_known_log(replay, &socket, Some(Arc::default())).unwrap();
+        let (_import, settling) = follow_log(replay, &socket, Some(Arc::default())).unwrap();
         settling.wait().unwrap();
         assert_eq!(fs::read_to_string(log).unwrap(), "t stdout F one\n");
     }

@@ -321,16 +321,12 @@ pub(crate) fn apply_at(
     Ok(Syncing(syncing))
 }
 
-/// Says to `replay` what the source at the Unix socket `source` has of the container's output.
+/// Says to `replay` what the source at the Unix socket `source` has of the container's output. With `known`, it asks only for
+/// the lines that this site does not have from an earlier stay.
 ///
 /// # Errors
 /// [`ErrorKind::Io`].
-pub fn follow_log(replay: Replay, source: &Path) -> Result<(LiveImport, transfer::Settling), ErrorKind> {
-    follow_known_log(replay, source, None)
-}
-
-/// As [`follow_log`], and asks only for the lines that this site does not have from an earlier stay.
-pub(crate) fn follow_known_log(
+pub(crate) fn follow_log(
     mut replay: Replay,
     source: &Path,
     known: Option<Arc<KnownLog>>,
