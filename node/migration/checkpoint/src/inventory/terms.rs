@@ -4,7 +4,6 @@ use serde::{Deserialize, Serialize};
 
 /// The formats that both sites of a move support, and whether the move may damage the container.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Terms {
     /// The version of the state that Godwit carries beside CRIU's images. A site of 0.4.0 refuses some moves without it.
     pub repairs: u16,
