@@ -25,7 +25,10 @@ const BLOCKED_AFTER: Millis = Millis(15_000);
 
 /// The obstacle that the site then reports.
 const LAST_REPLICA: &str = "it is the last healthy replica, and is updated once another one serves. Start or add one, or \
-    update with `--update-order start-first`, or with `--update-parallelism 0` to accept an outage";
+    accept an outage with `--update-parallelism 0`";
+
+/// Its continuation for a stop-first fleet. A start-first fleet that meets the obstacle has a member that must stop first.
+const START_FIRST: &str = ". If it and its image have no volume, use `--update-order start-first`";
 
 /// What a site knows beside the ledger.
 pub trait LocalView {
@@ -196,7 +199,8 @@ impl<V: LocalView> Planner<'_, V> {
             _ if !self.is_sick(&id) && self.awaits_sick_replica() => None,
             None => Some((lane, duty)),
             Some(Shortage::Last) if self.has_stalled() && !self.fleet.obstacles.contains_key(&self.me) => {
-                Some((lane, Duty::Record(FleetChange::Obstacle(target, Text::clipped(LAST_REPLICA)))))
+                let advice = [LAST_REPLICA, if self.fleet.policy().starts_first { "" } else { START_FIRST }].concat();
+                Some((lane, Duty::Record(FleetChange::Obstacle(target, Text::clipped(&advice)))))
             }
             Some(_) => None,
         }
