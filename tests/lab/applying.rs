@@ -23,6 +23,13 @@ services:
 volumes: { data: }
 ";
 
+/// Its service outlives the first second of each run.
+const LOOPING: &str = "
+name: loop
+services:
+  app: { image: shell, user: root, entrypoint: [sh, -c, 'sleep 1.5; exit 3'], restart: always }
+";
+
 /// Runs a script at s1, whose output must contain the text.
 pub fn says(mesh: &Mesh, script: &str, expected: &str) -> Result<()> {
     let said = mesh.node(1).site().shell(&format!("set +e; cd /tmp; (set -e; {script}) 2>&1; echo status $?"));
@@ -79,7 +86,12 @@ fn a_project_is_revised_at_another_operators_site_and_its_volume_is_fetched_from
     says("! head -c -4 a.tgz | godwit volume import shop_data", "ends early")?;
     says("godwit volume import shop_data a.tgz; ! godwit volume import shop_data a.tgz", "--replace")?;
     says("godwit volume rm shop_data --site s2; godwit volume list", "CONTAINER shop_data s1 - status")?;
-    says("godwit apply; godwit exec shop-db -- stat -c %u:%g:%a /data /data/x", "70:71:750 70:71:750")
+    says("godwit apply; godwit exec shop-db -- stat -c %u:%g:%a /data /data/x", "70:71:750 70:71:750")?;
+
+    home.put("/tmp/loop.yaml", LOOPING.as_bytes())?;
+    says("godwit apply -f loop.yaml --no-wait", "loop-app created")?;
+    mesh.until("it is in a crash loop", LONG, |_| home.complains("crash loop"))?;
+    says("! godwit apply -f loop.yaml", "loop-app keeps failing")
 }
 
 const GROUP: &str = "

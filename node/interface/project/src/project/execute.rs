@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
-use godwit_api::view::{ChangeOutcome, ContainerState, ContainerView, Health, OnSiteLoss, Update};
+use godwit_api::error::{ApiProblem, Kind};
+use godwit_api::view::{ChangeOutcome, ContainerState, ContainerView, EndingView, Health, OnSiteLoss, Update};
 use reqwest::Method;
 use tokio::sync::RwLock;
 
@@ -20,6 +21,9 @@ use crate::terminal::error::{ApiError, CliError};
 use crate::terminal::output::Out;
 
 const POLL: Duration = Duration::from_millis(250);
+
+/// The length of the run that ends a crash loop, as a site judges it.
+const STEADY: Duration = Duration::from_secs(60);
 
 /// The reason why a container without a health check does not become healthy.
 pub(super) const NO_CHECK: &str = "has no health check";
@@ -250,13 +254,42 @@ impl Step<'_> {
         self.action == Action::Started || (self.restarts || is_down) && !self.has_passed
     }
 
-    /// Watches the container that this step has started, if any. A job with a schedule has no run yet.
+    /// Watches the container that this step has started, or has found in a crash loop. A job with a schedule has no run yet.
     async fn watch_start(&self, api: &ApiClient) -> Result<(), ApiError> {
+        let is_looping = |old: &&ContainerView| old.ending.as_ref().is_some_and(|ending| ending.crash_loop);
+        let looping = self.old.as_ref().map(|old| &old.view).filter(is_looping);
+        if let Some(looping) = looping.filter(|old| old.schedule.is_none() && !self.has_passed) {
+            return await_end_of_loop(api, looping, self.starts_again()).await;
+        }
         let old = self.old.as_ref().map(|old| &old.view).filter(|_| self.starts_again());
         match self.successor.as_ref().or(old).filter(|started| started.schedule.is_none()) {
             Some(started) => first_second::watch(api, started, old.and_then(|old| old.ending.as_ref())).await,
             None => Ok(()),
         }
+    }
+}
+
+/// Waits until a container in a crash loop runs steadily, since this run may have removed the cause. Fails at its next crash.
+async fn await_end_of_loop(api: &ApiClient, container: &ContainerView, is_started: bool) -> Result<(), ApiError> {
+    let (api, id, begun) = (api.retrying(), container.container.to_string(), Instant::now());
+    eprintln!("note: {} was in a crash loop; waiting until it has run for a minute, or crashes again", container.name);
+    let mut first = None;
+    loop {
+        let now: ContainerView = api.get(&["v1", "containers", &id], &[]).await?;
+        let ending = now.ending.filter(EndingView::is_failure);
+        let at = ending.as_ref().and_then(|ending| ending.at_ms);
+        let is_new = *first.get_or_insert(at) != at;
+        match ending {
+            Some(EndingView { summary, remedy, .. }) if is_new || begun.elapsed() > 3 * STEADY => {
+                let problem = ApiProblem::new(Kind::Failed, format!("{} keeps failing: it {summary}", container.name));
+                return Err(ApiError::Refused(ApiProblem { remedy, ..problem }));
+            }
+            Some(ending) if ending.is_problem => {}
+            // A start resets the site's count of failures.
+            _ if is_started && begun.elapsed() < STEADY => {}
+            _ => return Ok(()),
+        }
+        tokio::time::sleep(POLL).await;
     }
 }
 
