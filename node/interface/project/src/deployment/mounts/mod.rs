@@ -159,12 +159,12 @@ impl MountList {
             }
             (Some(size), _) if !is_true_bind && (is_zone || mount.read_only && size <= self.room) => {
                 self.room = self.room.saturating_sub(size);
-                if inside.is_none() && !is_zone && !TIME_ZONE.contains(&mount.target.as_str()) {
+                if !is_zone && !TIME_ZONE.contains(&mount.target.as_str()) {
                     let shown = source.display().to_string();
                     self.notes.push(format!(
                         "{shown} is copied, and travels with the container; only `apply` or a new deployment renews the copy"
                     ));
-                    self.paths.outside_files.push((shown, mount.target.clone()));
+                    self.paths.outside_files.extend(inside.is_none().then(|| (shown, mount.target.clone())));
                 }
                 options.files.push(read_file(source, mount.target)?);
             }
