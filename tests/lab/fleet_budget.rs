@@ -84,7 +84,8 @@ fn a_release_waits_for_the_replica_of_a_silent_site() -> Result<()> {
     lost.lab().cut_off(lost)?;
     slots_are(&mesh, ["ready", "silent"])?;
     // The image declares a volume, so the member is updated stop-first.
-    let update = "! godwit update web -e V=2 --update-order start-first >said 2>&1; grep -q -e --update-order said || cat said";
+    let update =
+        "! godwit update web -e V=2 --update-order start-first >said 2>&1; grep -q -e --update-order said || cat said";
     says(&mesh, update, "blocked, revision 1: it is the last healthy replica")?;
     lost.lab().heal()?;
     slots_are(&mesh, ["ready"; 2]).map(drop)

@@ -219,9 +219,11 @@ fn an_update_names_the_volumes_that_it_leaves_and_no_others() -> Result<()> {
     fails(home, "volume export others -o /tmp/others.tar.zst", "only gzip")?;
 
     mesh.moves("web", "s1", "s2")?;
-    let back: Value = home.ask(&words("rollback web"))?;
-    ensure!(back["notes"].to_string().contains("s1 keeps it for `godwit volume export web."), "{back}");
-    Ok(())
+    fails(home, "rollback web", "is at s1, and the container would run at s2")?;
+    let spare = notes.split('`').find(|word| word.starts_with("web.")).context("no volume is named")?;
+    home.say(&["volume", "move", spare, "--to", "s2"])?;
+    home.say(&words("rollback web"))?;
+    prints(home, "web", "[ -e /spare/mark ] && echo back", "back")
 }
 
 #[test]

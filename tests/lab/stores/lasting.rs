@@ -1,4 +1,4 @@
-//! Protection, clients, constraints and schedules of backups outlast `apply`, recreations, rollbacks and restores.
+//! Protection, clients, constraints and schedules of backups outlast `apply`, `down`, recreations, rollbacks and restores.
 
 use anyhow::{Result, ensure};
 use godwit_tests::genesis::{Settings, found_with};
@@ -24,9 +24,11 @@ fn no_setting_ends_unasked_or_without_a_note() -> Result<()> {
     import_busybox(node)?;
     make_quick_repository(node, "/srv/disk")?;
     add_store(node, "disk /srv/disk")?;
-    let scenarios: [(&str, Scenario); 8] = [
+    let scenarios: [(&str, Scenario); 10] = [
         ("unchanged file", unchanged_file),
         ("recreation", recreation),
+        ("down", down),
+        ("removal", removal),
         ("rollback", rollback),
         ("fleet", fleet),
         ("fleet's rollback", fleets_rollback),
@@ -108,6 +110,31 @@ fn recreation(mesh: &Mesh, node: &Node) -> Result<()> {
         has_all(mesh, "shop-db")?;
     }
     ends_both(&says(node, "godwit down", "")?, "shop-db")
+}
+
+fn down(mesh: &Mesh, node: &Node) -> Result<()> {
+    let services = [("db", "volumes: ['data:/data'], x-godwit: { site: s2 }")];
+    apply(node, &services, "")?;
+    set_all(node, "shop-db")?;
+    says(node, "godwit down; godwit volume move shop_data --to s1", "")?;
+    let services = [("db", "volumes: ['data:/data']")];
+    ensure!(apply(node, &services, "")?.contains("shop-db keeps its backup schedule, every 6h to disk"));
+    ensure!(apply(node, &services, "")?.contains("unchanged"));
+    has_both(mesh, "shop-db", true)?;
+    ensure!(get(node, "shop-db")?["confinement"].to_string().contains("zone!=b"));
+    says(node, "godwit down --volumes", "")?;
+    apply(node, &services, "")?;
+    has_both(mesh, "shop-db", false)
+}
+
+fn removal(mesh: &Mesh, node: &Node) -> Result<()> {
+    godwit(node, &format!("deploy --name till -v sales:/data {BY_COMMAND} {IDLE}"))?;
+    says(node, &format!("godwit rm --force till; godwit deploy --name cash -v sales:/data {IDLE}"), "removed till")?;
+    has_both(mesh, "cash", true)?;
+    let off = "--on-site-loss wait --backup-every off";
+    says(node, &format!("godwit rm --force cash; godwit deploy --name cash -v sales:/data {off} {IDLE}"), "")?;
+    has_both(mesh, "cash", false)?;
+    says(node, "godwit rm --force cash", "").map(drop)
 }
 
 fn rollback(mesh: &Mesh, node: &Node) -> Result<()> {

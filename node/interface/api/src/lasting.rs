@@ -1,6 +1,7 @@
 //! The settings that outlast a container's revisions: protection, clients, constraints and the schedule of backups.
 //!
-//! Updates, recreations, rollbacks, restores and fleets all pass them on with [`LastingSettings::carry`].
+//! Updates, recreations, rollbacks, restores and fleets all pass them on with [`LastingSettings::carry`]. After a removal they
+//! wait with the kept volumes, and [`VolumeList::pass_on`] gives them to the next container.
 //!
 //! Invariant: a file that omits a setting ends it only if a file had set it.
 //! Invariant: each setting that ends has a note.
@@ -12,7 +13,7 @@ use godwit_protocol::bounded::List;
 use godwit_protocol::{ClientId, Millis};
 use serde::{Deserialize, Serialize};
 
-use crate::view::{ConstraintsView, Deploy, OnSiteLoss};
+use crate::view::{ConstraintsView, Deploy, OnSiteLoss, Predecessor, VolumeList};
 
 /// The label with a hash of a service's settings, by which `godwit apply` knows that a container is as its file says.
 pub const DIGEST: &str = "godwit.compose.digest";
@@ -20,7 +21,7 @@ pub const DIGEST: &str = "godwit.compose.digest";
 /// The label with the image's name in a Compose file.
 pub const IMAGE: &str = "godwit.compose.image";
 
-/// The labels of a service whose file has `on_site_loss: wait`, and `backup_every: off`.
+/// The labels of a deployment whose file or flags have `on_site_loss: wait`, and `backup_every: off`.
 pub const NO_PROTECTION: &str = "godwit.compose.no-protection";
 pub const NO_BACKUP: &str = "godwit.compose.no-backup";
 
@@ -224,6 +225,61 @@ impl LastingSettings {
     }
 }
 
+impl Predecessor {
+    /// A container with these settings, without its clients. All count as set by a command, so no file ends them by omission.
+    pub fn new(container: String, volumes: Vec<String>, settings: LastingSettings) -> Self {
+        let LastingSettings { on_site_loss, checkpoint_every_ms, constraints, backup, .. } = settings;
+        Self { container, volumes, on_site_loss, checkpoint_every_ms, constraints, backup, ..Self::default() }
+    }
+
+    fn settings(&self) -> LastingSettings {
+        let Self { on_site_loss, checkpoint_every_ms, constraints, backup, .. } = self.clone();
+        LastingSettings { on_site_loss, checkpoint_every_ms, constraints, backup, ..LastingSettings::default() }
+    }
+}
+
+impl VolumeList {
+    /// Gives a new container or fleet those settings that it does not name, from the removed one whose volumes it takes. Returns
+    /// the notes for the user.
+    pub fn pass_on(&self, next: &mut Deploy) -> Vec<String> {
+        let name = next.name.as_ref().map_or_else(|| "the container".to_owned(), ToString::to_string);
+        let is_mounted =
+            |one: &&Predecessor| one.volumes.iter().any(|its| next.options.named_volumes.contains_key(its));
+        // The members of a group share a volume, and each has its own schedule.
+        let namesake = self.predecessors.iter().find(|one| match &one.fleet {
+            Some(fleet) => *fleet == name,
+            None => one.container == name && (next.options.volume_prefix.is_some() || is_mounted(one)),
+        });
+        let none = Predecessor::default();
+        // Without a predecessor, a file's own settings still get their labels.
+        let former = namesake.or_else(|| self.predecessors.iter().find(is_mounted)).unwrap_or(&none);
+        let (mut settings, mut notes) = (former.settings(), Vec::new());
+        if namesake.is_none() || former.fleet.is_some() || !next.on_site_loss.is_wait() {
+            settings.constraints.pin = None;
+        }
+        let is_pinned = next.constraints.pin == Some(true) || next.options.pinned_because().is_some();
+        if is_pinned && !settings.on_site_loss.is_wait() {
+            (settings.on_site_loss, settings.checkpoint_every_ms) = Default::default();
+            notes.push(protection_ends(&name, "a pinned container has no standby"));
+        }
+        let kept = match Source::of_request(Some(&*next)) {
+            Source::File => settings.carry(next, Source::File).kept,
+            _ if *former == none => Vec::new(),
+            _ => {
+                let joined = settings.after_file(LastingSettings::of(next), &next.options.labels);
+                LastingSettings { by_file: SetByFile::default(), ..joined }.carry(next, Source::Past).kept
+            }
+        };
+        let heading = format!(
+            "{name} takes the volumes of the removed {}, and its settings; `--on-site-loss wait` and `--backup-every off`, \
+             or these keys under `x-godwit`, deploy it without them",
+            former.fleet.as_ref().unwrap_or(&former.container)
+        );
+        notes.extend((!kept.is_empty()).then_some(heading).into_iter().chain(kept));
+        notes
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use godwit_protocol::bounded::Text;
@@ -273,6 +329,28 @@ mod tests {
         assert_eq!(after(&steps), ([true; 4], 0));
         steps.push((Source::File, file(&[])));
         assert_eq!(after(&steps), ([false, false, false, true], 3));
+    }
+
+    #[test]
+    fn a_new_container_gets_the_settings_of_the_one_whose_volume_it_takes_unless_it_turns_them_off() {
+        let db = Predecessor::new("db".into(), vec!["data".into()], LastingSettings::of(&with_all(file(&[]))));
+        let sidecar = Predecessor::new("dump".into(), vec!["data".into()], LastingSettings::default());
+        let list = VolumeList { predecessors: vec![db, sidecar], ..VolumeList::default() };
+        let gets = |mut next: Deploy, name: &str, volume: &str| {
+            next.name = Some(Text::clipped(name));
+            next.options.named_volumes.insert(volume.to_owned(), "/data".to_owned());
+            list.pass_on(&mut next);
+            [!next.on_site_loss.is_wait(), next.options.host.backup.is_some(), !next.constraints.sites.is_empty()]
+        };
+        let (mut flags, mut pinned) = (file(&[]), file(&[]));
+        flags.options.labels.clear();
+        pinned.constraints.pin = Some(true);
+        assert_eq!(gets(file(&[]), "db", "data"), [true; 3]);
+        assert_eq!(gets(flags.clone(), "renamed", "data"), [true; 3]);
+        assert_eq!(gets(flags, "db", "other"), [false; 3]);
+        assert_eq!(gets(file(&[]), "dump", "data"), [false; 3]);
+        assert_eq!(gets(file(&[NO_PROTECTION, NO_BACKUP]), "db", "data"), [false, false, true]);
+        assert_eq!(gets(pinned, "db", "data"), [false, true, true]);
     }
 
     #[test]

@@ -344,6 +344,7 @@ async fn deploy(
     visit.describe(
         &deploy.name.as_ref().map_or_else(|| deploy.image.to_string(), |name| format!("{name}, {}", deploy.image)),
     );
+    api.inherit_settings(&tenancy.caller, &mut deploy).await?;
     let _claim = tenancy.admit(&mut deploy).await?;
     let container = api.site.containers.deploy(deploy).within(DEPLOY_WAIT).await?;
     Ok((StatusCode::CREATED, Json(container)))

@@ -4,7 +4,10 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use clap::builder::ArgPredicate::IsPresent;
-use godwit_api::view::{ChangeFleet, Deploy, FleetOptions, OnSiteLoss, ProfileView, ReservationView, Revise};
+use godwit_api::lasting::{NO_BACKUP, NO_PROTECTION};
+use godwit_api::view::{
+    ChangeFleet, Deploy, FleetOptions, OnSiteLoss, ProfileView, ReservationView, Revise, VolumeList,
+};
 use godwit_options::{HostAccess, OnDrain, build};
 use godwit_project::client::containers::{self, all_gpus, pending_note, warn_if_too_large};
 use godwit_project::client::defaults::{CONTAINER_LIMITS, SiteDefaults};
@@ -147,9 +150,9 @@ pub struct DeployArgs {
     #[arg(long, value_enum, default_value = "hybrid", value_name = "MODE",
         default_value_ifs([("on_site_loss", "restart", None::<&str>), ("on_site_loss", "resume", None)]))]
     pub mode: Option<MoveMode>,
-    /// What happens to the container when its site is lost
-    #[arg(long, value_enum, default_value_t, value_name = "ACTION")]
-    pub on_site_loss: OnSiteLoss,
+    /// What happens to the container when its site is lost [default: as for the last container on its volumes, or wait]
+    #[arg(long, value_enum, value_name = "ACTION")]
+    pub on_site_loss: Option<OnSiteLoss>,
     /// The time between two checkpoints of a protected container [default: 5s]
     #[arg(long, value_name = "TIME", value_parser = input::duration)]
     pub checkpoint_every: Option<Millis>,
@@ -240,8 +243,16 @@ pub async fn deploy(api: &ApiClient, args: DeployArgs, out: Out) -> Result<(), C
     let wants_all_gpus = args.add_devices(&mut HostAccess::default())? == Some(Gpus::All);
     let (volumes, may_copy, fleet, wait) = (args.volumes.clone(), args.copy_paths, args.fleet()?, args.wait);
     let clients = vehicles::resolve(api, &args.clients).await?;
+    let refused = [(NO_PROTECTION, args.on_site_loss == Some(OnSiteLoss::Wait)), (NO_BACKUP, args.backup.is_off())];
     let mut deploy = request(args, clients, profile.as_ref(), &SiteDefaults::of(api).await?)?;
     let paths = add_mounts(&volumes, may_copy, &mut deploy, out)?;
+    let mut list = VolumeList::default();
+    if !deploy.options.named_volumes.is_empty() {
+        list = volumes::list(api, deploy.tenant.as_ref().map(|tenant| tenant.as_str()), out).await?;
+        let labels = refused.into_iter().filter(|(_, is_off)| *is_off && !list.predecessors.is_empty());
+        deploy.options.labels.extend(labels.map(|(label, _)| (label.to_owned(), String::new())));
+        list.pass_on(&mut deploy).iter().for_each(|note| eprintln!("note: {note}"));
+    }
     if let Some(options) = fleet {
         deploy = paths.packed(&deploy).map_err(|reason| CliError::Input {
             what: "the fleet".to_owned(),
@@ -254,10 +265,7 @@ pub async fn deploy(api: &ApiClient, args: DeployArgs, out: Out) -> Result<(), C
             .await;
     }
     let has_named_site = deploy.site.is_some();
-    if !deploy.options.named_volumes.is_empty() {
-        let list = volumes::list(api, deploy.tenant.as_ref().map(|tenant| tenant.as_str()), out).await?;
-        volumes::check_whereabouts(&list, &deploy, has_named_site)?;
-    }
+    volumes::check_whereabouts(&list, &deploy, has_named_site)?;
     volumes::follow_volumes(api, &mut deploy, |_| false, out).await?;
     if has_named_site {
         volumes::supersede_others(api, &deploy, false, out).await?;
@@ -386,7 +394,7 @@ fn request(
         project: None,
         aliases: List::default(),
         shared_network: args.shared_network,
-        on_site_loss: args.on_site_loss,
+        on_site_loss: args.on_site_loss.unwrap_or_default(),
         checkpoint_every_ms: args.checkpoint_every,
     };
     args.aliases.iter().try_for_each(|alias| plain::<63>(alias, "--network-alias").map(drop))?;

@@ -117,6 +117,8 @@ pub enum Operation {
     Inspect,
     /// List the names of the volumes that removed containers have left.
     Volumes(VolumeScope),
+    /// List the removed containers whose settings wait with their volumes.
+    Predecessors(VolumeScope),
     /// Delete a volume that a removed container has left.
     RemoveVolume(VolumeScope, String),
     /// Send a volume that no container uses to this site.
@@ -314,7 +316,7 @@ impl Operation {
             Self::Copy(..) => ("cp", Scope::Container),
             Self::CopyKept(.., action) => ("cp", if action.is_read() { Scope::Member } else { Scope::Site }),
             Self::Inspect => ("inspect", Scope::Container),
-            Self::Volumes(_) => ("volume list", Scope::Member),
+            Self::Volumes(_) | Self::Predecessors(_) => ("volume list", Scope::Member),
             Self::MoveVolume(..) | Self::ExpireVolume(..) | Self::FetchVolume { .. } => ("volume move", Scope::Member),
             Self::RemainingVolumes => ("volume list", Scope::Site),
             Self::RemoveVolume(..) => ("volume rm", Scope::Member),

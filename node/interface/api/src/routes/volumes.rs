@@ -16,8 +16,11 @@ use super::{Answer, Api, Created, DEPLOY_WAIT, STOP_WAIT};
 use crate::body::{Body, Params, PathParam};
 use crate::caller::Caller;
 use crate::error::{ApiProblem, Kind};
+use crate::lasting::{NO_BACKUP, NO_PROTECTION};
 use crate::operation::{Operation, Target};
-use crate::view::{CreateBackup, CreatedBackup, RemainingVolume, VolumeList, VolumeMove, VolumeState, VolumeView};
+use crate::view::{
+    CreateBackup, CreatedBackup, Deploy, RemainingVolume, VolumeList, VolumeMove, VolumeState, VolumeView,
+};
 
 /// The longest move or backup of a volume. One whose connection breaks ends by itself.
 const MOVE_WAIT: Duration = Duration::from_secs(48 * 3600);
@@ -51,6 +54,16 @@ fn tenant_of(caller: &Caller, named: Option<&str>) -> Result<Option<TenantName>,
 }
 
 impl Api {
+    /// Gives a container the lasting settings that wait with its kept volumes. `apply` has done so for a project's service.
+    pub(super) async fn inherit_settings(&self, caller: &Caller, deploy: &mut Deploy) -> Result<(), ApiProblem> {
+        if deploy.project.is_none() && !deploy.options.named_volumes.is_empty() {
+            let tenant = tenant_of(caller, deploy.tenant.as_ref().map(|name| name.as_str()))?;
+            self.site.volumes.list(tenant).within(STOP_WAIT).await?.pass_on(deploy);
+            deploy.options.labels.retain(|label, _| label != NO_PROTECTION && label != NO_BACKUP);
+        }
+        Ok(())
+    }
+
     /// The list of a tenant's volumes of one name, at one site or all. Fails if it has none.
     async fn volumes_named(
         &self,

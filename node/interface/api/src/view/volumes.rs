@@ -1,8 +1,11 @@
 //! Named volumes.
 
-use godwit_protocol::SiteId;
+use godwit_options::{BackupSchedule, is_unnamed_of};
+use godwit_protocol::{Millis, SiteId};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
+
+use super::{ConstraintsView, OnSiteLoss};
 
 /// The named volumes of a tenant.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -21,6 +24,43 @@ pub struct VolumeList {
     /// Whether the ledger has the volumes of the silent sites.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub complete: bool,
+    /// The removed containers that have left these volumes, the latest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub predecessors: Vec<Predecessor>,
+}
+
+/// A removed container, with the settings that the next container on its volumes gets.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Predecessor {
+    /// The container's name.
+    pub container: String,
+    /// The name of its fleet, if it was a member of one.
+    pub fleet: Option<String>,
+    /// Its named volumes, without the copies of read-only paths.
+    pub volumes: Vec<String>,
+    /// The ledger's height at its removal.
+    pub height: u64,
+    /// Its protection.
+    pub on_site_loss: OnSiteLoss,
+    /// The time between two of its checkpoints.
+    #[schema(value_type = Option<u64>)]
+    pub checkpoint_every_ms: Option<Millis>,
+    /// Its constraints.
+    pub constraints: ConstraintsView,
+    /// Its schedule of backups.
+    pub backup: Option<BackupSchedule>,
+}
+
+impl Predecessor {
+    /// Whether the container had this volume, with or without a name. A volume that was set aside does not count.
+    pub fn has_left(&self, volume: &str) -> bool {
+        self.volumes.iter().any(|own| own == volume) || is_kept_for(&self.container, volume)
+    }
+}
+
+/// Whether a container with this prefix gets a kept volume in place of one that it has no name for.
+pub fn is_kept_for(prefix: &str, volume: &str) -> bool {
+    volume.rsplit_once('.').is_some_and(|(its, _)| its == prefix) && is_unnamed_of(prefix, volume)
 }
 
 impl VolumeList {

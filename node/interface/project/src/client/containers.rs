@@ -18,9 +18,9 @@ pub async fn deploy(api: &ApiClient, deploy: &Deploy, out: Out) -> Result<Contai
     Ok(with_progress(api, image, &format!("deploy {image}"), answer, out).await?)
 }
 
-/// Says that a container's protection and its schedule of backups end with its removal.
+/// Says that a container's protection and its schedule of backups end with its removal, until its volumes are used again.
 pub fn note_removal(ContainerView { name, protection, backup, .. }: &ContainerView) {
-    const REASON: &str = "the container is removed";
+    const REASON: &str = "the container is removed. It returns with the next container on its kept volumes, if any";
     if protection.is_some() {
         eprintln!("note: {}", protection_ends(name, REASON));
     }

@@ -2,7 +2,7 @@
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use godwit_api::view::{SpecView, VolumeList, VolumeView};
+use godwit_api::view::{SpecView, VolumeList, VolumeView, is_kept_for};
 use godwit_options::{ConfigFile, is_path_volume};
 
 use super::down::is_kept_aside;
@@ -47,6 +47,7 @@ impl Plan<'_> {
             checked.map_err(|error| of_service(step.service, error))?;
             if !flags.leave_volumes {
                 step.check_operator(&list)?;
+                step.check_unnamed(&list)?;
                 step.check_unmounted(api, out).await?;
             }
         }
@@ -101,10 +102,7 @@ impl Plan<'_> {
         list: &VolumeList,
         out: Out,
     ) -> Result<(), CliError> {
-        let is_new = |step: &&Step<'_>| match &step.fleet {
-            Some(fleet) => !fleet.has_predecessor(),
-            None => step.action == Action::Created && !step.service.is_further_replica(),
-        };
+        let is_new = |step: &&Step<'_>| step.is_new() && !step.service.is_further_replica();
         let Some(new) = self.steps.iter().find(is_new) else { return Ok(()) };
         let is_unbound = |VolumeView { name, .. }: &&VolumeView| {
             is_written_by(&project.name, name)
@@ -158,6 +156,22 @@ impl Step<'_> {
             return Err(self.refusal(name, reason, "migrate the container to one of your sites first"));
         }
         Ok(())
+    }
+
+    /// Refuses a new container at another site than the one that keeps a volume without a name for it.
+    fn check_unnamed(&self, list: &VolumeList) -> Result<(), CliError> {
+        let (Some(prefix), Some(site)) = (&self.wanted.options.volume_prefix, &self.wanted.site) else { return Ok(()) };
+        let is_left = |one: &&VolumeView| {
+            self.is_new()
+                && is_kept_for(prefix, &one.name)
+                && !list.foreign.contains(&one.site)
+                && !list.named(&one.name).any(|copy| volumes::is_at(copy, site))
+        };
+        let Some(VolumeView { name, site_name, .. }) = list.volumes.iter().find(is_left) else { return Ok(()) };
+        let remedy = format!(
+            "bring it there first: `godwit volume move {name} --to {site}`; or start without its data: `--leave-volumes`"
+        );
+        Err(self.refusal(name, format!("it is kept at {site_name}, and the container would run at {site}"), &remedy))
     }
 
     async fn check_unmounted(&self, api: &ApiClient, out: Out) -> Result<(), CliError> {

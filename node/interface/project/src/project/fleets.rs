@@ -256,8 +256,9 @@ impl FleetStep {
 }
 
 impl Step<'_> {
-    pub(super) fn is_new_fleet(&self) -> bool {
-        self.fleet.as_ref().is_some_and(|fleet| !fleet.has_predecessor())
+    /// Whether this run gives the service a container or a fleet that replaces none in the mesh.
+    pub(super) fn is_new(&self) -> bool {
+        self.fleet.as_ref().map_or(self.action == Action::Created, |fleet| !fleet.has_predecessor())
     }
 
     fn fleet_request(&self, fleet: &FleetStep, flags: &ApplyFlags, dry_run: bool) -> ChangeFleet {

@@ -15,7 +15,7 @@ use super::containers::{containers_of, is_admin};
 use super::execute::{CREATING, NO_CHECK, await_condition, execute, exited};
 use super::losses::Sites;
 use super::plan::{Plan, Step};
-use super::{Action, ApplyFlags, down, of_service};
+use super::{ApplyFlags, down, of_service};
 use crate::client::{ApiClient, volumes};
 use crate::compose::{Condition, Project};
 use crate::deployment::mounts::is_written_by;
@@ -258,9 +258,8 @@ pub(super) async fn take_over(
 
 /// Keeps a boot from starting Docker's stopped containers beside the services that are to replace them.
 pub(super) async fn keep_stopped(api: &ApiClient, project: &str, plan: &Plan<'_>) -> Result<(), CliError> {
-    let is_new = |step: &&Step<'_>| step.action == Action::Created || step.is_new_fleet();
     let is_replaced = |one: &&DockerContainerView| {
-        one.stopped && !one.one_off && plan.steps.iter().filter(is_new).any(|step| step.service.name == one.service)
+        one.stopped && !one.one_off && plan.steps.iter().any(|step| step.is_new() && step.service.name == one.service)
     };
     let replaced = plan.composed.iter().filter(is_replaced).chain(&plan.in_docker);
     let containers = Vec::from_iter(replaced.map(|one| one.name.clone()));

@@ -3,25 +3,35 @@
 //! The site does this for a present fleet, because only sites have a fleet's specification.
 
 use godwit_api::lasting::{LastingSettings, SetByFile, Source};
-use godwit_api::view::{ContainerView, Deploy, Update};
+use godwit_api::view::{ContainerView, Deploy, Predecessor, Update, VolumeList};
 use godwit_protocol::ClientId;
 use godwit_protocol::bounded::List;
+use godwit_protocol::volume::is_read_only_copy;
 
 use super::containers::{spec_of, users_tenant};
 use super::plan::{Deployed, Plan, Step};
-use crate::client::ApiClient;
 use crate::client::containers::note_removal;
+use crate::client::{ApiClient, volumes};
 use crate::terminal::error::CliError;
+use crate::terminal::output::Out;
 
 impl Plan<'_> {
     /// Completes each step's deployment. `present` has all of the project's containers, the members of fleets included.
-    pub(super) async fn carry_lasting(&mut self, api: &ApiClient, present: &[ContainerView]) -> Result<(), CliError> {
+    pub(super) async fn carry_lasting(
+        &mut self,
+        api: &ApiClient,
+        present: &[ContainerView],
+        out: Out,
+    ) -> Result<(), CliError> {
+        let mut list = volumes::list(api, self.tenant.as_deref(), out).await?;
+        // A service that is renamed takes the volumes of an orphan in the same run.
+        list.predecessors.extend(self.leaving.iter().map(Deployed::as_predecessor));
         let mut succeeded = Vec::new();
         for step in &mut self.steps {
             if step.old.is_some() {
                 step.keep_lasting(api, self.recreates_all.is_none()).await?;
             } else if step.fleet.as_ref().is_none_or(|fleet| fleet.old.is_none()) {
-                succeeded.extend(step.inherit_lasting(api, present).await);
+                succeeded.extend(step.inherit_lasting(api, present, &list).await);
             }
         }
         let members: Vec<_> = self.fleets.removals().map(|change| change.container).collect();
@@ -50,27 +60,38 @@ impl Step<'_> {
         Ok(())
     }
 
-    /// Gives a new container or fleet the settings of the fleet or container whose place it takes. Returns that fleet's name.
-    async fn inherit_lasting(&mut self, api: &ApiClient, present: &[ContainerView]) -> Option<String> {
+    /// Gives a new container or fleet the settings of the fleet or container whose place or volumes it takes. Returns the name
+    /// of a present fleet that it replaces.
+    async fn inherit_lasting(
+        &mut self,
+        api: &ApiClient,
+        present: &[ContainerView],
+        list: &VolumeList,
+    ) -> Option<String> {
         let name = self.service.container_name();
-        let (mut lasting, mut fleet) = (LastingSettings::default(), None);
         for view in present.iter().filter(|one| one.name == name || one.fleet.as_ref() == Some(&name)) {
             let Ok(spec) = spec_of(api, view).await else { continue };
-            (lasting, fleet) = (Deployed { view: view.clone(), spec }.lasting(), view.fleet.clone());
+            let mut lasting = Deployed { view: view.clone(), spec }.lasting();
             // Both concern a single container at its site.
             (lasting.clients, lasting.constraints.pin) = Default::default();
             if !view.clients.is_empty() {
                 eprintln!("note: {} loses its clients; `godwit update --client` binds them again", view.name);
             }
-            break;
+            let notes = lasting.carry(&mut self.wanted, Source::File);
+            notes.ended.iter().chain(&notes.kept).for_each(|note| eprintln!("note: {note}"));
+            return view.fleet.clone();
         }
-        let notes = lasting.carry(&mut self.wanted, Source::File);
-        notes.ended.iter().chain(&notes.kept).for_each(|note| eprintln!("note: {note}"));
-        fleet
+        list.pass_on(&mut self.wanted).iter().for_each(|note| eprintln!("note: {note}"));
+        None
     }
 }
 
 impl Deployed {
+    fn as_predecessor(&self) -> Predecessor {
+        let volumes = self.spec.options.named_volumes.keys().filter(|name| !is_read_only_copy(name)).cloned().collect();
+        Predecessor::new(self.view.name.clone(), volumes, self.lasting())
+    }
+
     pub(super) fn lasting(&self) -> LastingSettings {
         let Self { view, spec } = self;
         LastingSettings {

@@ -30,7 +30,7 @@ impl Plan<'_> {
         flags: &ApplyFlags,
         out: Out,
     ) -> Result<(), CliError> {
-        let steps = Vec::from_iter(self.steps.iter().filter(|step| step.action.deploys() || step.is_new_fleet()));
+        let steps = Vec::from_iter(self.steps.iter().filter(|step| step.action.deploys() || step.is_new()));
         // The Docker of a workstation has its own data under the same names.
         let is_remote = api.is_url() && !api.is_loopback();
         if steps.is_empty() || flags.leave_volumes || is_remote {

@@ -268,7 +268,7 @@ impl<'a> Plan<'a> {
             *has_settings = request::complete(api, service, wanted, spec, &defaults).await?;
             super::jobs::mark_one_shot(project, service, wanted);
         }
-        plan.carry_lasting(api, &present).await?;
+        plan.carry_lasting(api, &present, out).await?;
         Ok(plan)
     }
 

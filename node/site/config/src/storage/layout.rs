@@ -148,6 +148,9 @@ pub const CLIENT_TOKENS: &str = "client-tokens.json";
 /// Markers of the volumes that removed containers have left at other sites.
 pub const LEFT_VOLUMES: &str = "left-volumes";
 
+/// The lasting settings of removed containers, for the next containers on their volumes.
+pub const PREDECESSORS: &str = "predecessors";
+
 /// The operator's stores of backups with their secrets, and the results of backups.
 pub const BACKUP_BOOK: &str = "backups.json";
 

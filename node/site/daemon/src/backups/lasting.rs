@@ -21,7 +21,7 @@ pub(crate) struct Carried {
 }
 
 /// The present settings of a container whose specification has these labels.
-pub(super) fn of_container(state: &State, id: &ContainerId, labels: &BTreeMap<String, String>) -> LastingSettings {
+pub(crate) fn of_container(state: &State, id: &ContainerId, labels: &BTreeMap<String, String>) -> LastingSettings {
     let protection = state.protected(&state.leader(id)).map(|its| its.protection);
     LastingSettings {
         on_site_loss: OnSiteLoss::of(protection),

@@ -16,7 +16,7 @@ pub mod checkpoint_file;
 mod create;
 mod download;
 mod images;
-mod lasting;
+pub(crate) mod lasting;
 mod lineage;
 mod location;
 mod locks;

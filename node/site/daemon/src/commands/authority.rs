@@ -138,6 +138,7 @@ impl<'a> Authority<'a> {
         }
         let (sender, mandate) = self.sender(site, command.mandate.clone());
         if let Operation::Volumes(wanted)
+        | Operation::Predecessors(wanted)
         | Operation::RemoveVolume(wanted, _)
         | Operation::MoveVolume(wanted, ..)
         | Operation::BackUpVolume(wanted, ..)
@@ -148,7 +149,7 @@ impl<'a> Authority<'a> {
                 && (command.tenant.is_none() || command.tenant == wanted.tenant);
             let user = VolumeUser { site, commands_for: sender.speaks_for };
             let may_use = user.may_use(&command.addressee, wanted.scope, wanted.tenant.as_ref());
-            if !is_senders || !(may_use || matches!(operation, Operation::Volumes(_))) {
+            if !is_senders || !(may_use || matches!(operation, Operation::Volumes(_) | Operation::Predecessors(_))) {
                 return Err(self.refusal("the sending site may not give commands for these volumes", Vec::new()));
             }
         }

@@ -18,6 +18,7 @@ use crate::lifecycle::{Destination, Loss};
 use crate::reads::Reception;
 use crate::remote::Execution;
 use crate::remote::wire::Frame;
+use crate::volumes::predecessors;
 
 impl Commands {
     /// Runs each command of the queue in a task of its own.
@@ -81,7 +82,12 @@ impl Commands {
             Operation::Wake => self.answer(self.lifecycle.wake(named?).await),
             Operation::Start => self.answer(self.lifecycle.start(named?).await),
             Operation::Stop => self.answer(self.lifecycle.stop(named?).await),
-            Operation::Remove { force } => self.answer(self.lifecycle.remove(named?, force).await),
+            Operation::Remove { force } => {
+                // A site that is cut off commits the removal only later, and may deploy the next container before that.
+                let (container, state) = (named?, self.context.ledger.borrow().clone());
+                predecessors::remember(&self.context, &state, &container);
+                self.answer(self.lifecycle.remove(container, force).await)
+            }
             Operation::Migrate { prefer, force } => {
                 self.answer(self.lifecycle.migrate(named?, Destination::Best { prefer }, Loss::of_force(force)).await)
             }
@@ -148,6 +154,7 @@ impl Commands {
             Operation::SetAside(action) => Box::pin(self.act_on_set_aside((action, principal), inputs, &out)).await,
             Operation::Serve(serve) => self.answer(Arc::clone(&self.services).host_request(serve).await),
             Operation::Volumes(of) => self.answer(self.volumes.names_here(&of).await),
+            Operation::Predecessors(of) => self.answer(Ok(self.volumes.predecessors_here(&of))),
             Operation::RemoveVolume(of, name) => self.answer(self.volumes.remove(&of, &name).await),
             Operation::MoveVolume(of, name, to) => {
                 self.check_volume_unheld(&name)?;
@@ -269,6 +276,7 @@ fn way_into(operation: &Operation, by: &Principal) -> Option<Way> {
         | Operation::SetAside(_)
         | Operation::Serve(_)
         | Operation::Volumes(_)
+        | Operation::Predecessors(_)
         | Operation::MoveVolume(..)
         | Operation::ExpireVolume(..)
         | Operation::FetchVolume { .. }

@@ -18,6 +18,7 @@ use crate::jobs::is_job;
 use crate::lifecycle::left_volumes;
 use crate::loop_core::{Fate, Step};
 use crate::problem::LOSS_REMEDY;
+use crate::volumes::predecessors;
 
 impl Host {
     /// Applies a committed block: settles this site's records in it, and delivers its events in order.
@@ -30,6 +31,9 @@ impl Host {
             self.failures.committed(time, event, &self.core.history);
             self.follow(event);
             left_volumes::follow(&self.context, &before, self.core.ledger.state(), event);
+            if let Change::Retired { container, .. } = event {
+                predecessors::remember(&self.context, &before, container);
+            }
             if let Change::Closed { offer, .. } | Change::Ended { offer, .. } | Change::Returned { offer, .. } = event
                 && let Some(container) = self.core.history.container_of(offer)
             {

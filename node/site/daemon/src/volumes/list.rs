@@ -23,7 +23,7 @@ use crate::loop_core::LoopCore;
 use crate::problem::engine;
 
 /// The time that a site gets to list its volumes.
-const LISTING: Duration = Duration::from_secs(5);
+pub(super) const LISTING: Duration = Duration::from_secs(5);
 
 fn state_of(state: &State, home: &Home, kept: &KeptVolume) -> VolumeState {
     match (kept.status, state.check_volume(&kept.entry.site, Some(home), None, kept.name())) {
@@ -68,6 +68,7 @@ impl Volumes {
             views.sort_by_key(|one| (one.name.clone(), one.site, one.container.clone(), one.state.is_none()));
             views.dedup_by_key(|one| (one.name.clone(), one.site, one.container.clone()));
         }
+        list.predecessors = self.predecessors(&list, &of, &caller).await;
         Ok(list)
     }
 

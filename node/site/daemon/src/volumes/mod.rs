@@ -6,6 +6,7 @@
 mod drain;
 pub mod expiry;
 mod list;
+pub mod predecessors;
 mod transfer;
 mod upkeep;
 

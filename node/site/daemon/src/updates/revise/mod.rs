@@ -28,19 +28,22 @@ use godwit_api::operation::revision::RevisionOrder;
 use godwit_api::operation::{Operation, Target};
 use godwit_api::revision::{ImageWish, RevisionDraft};
 use godwit_api::tenancy::Tenancy;
-use godwit_api::view::{Deploy, Revise, Revised, RevisionOutcome, RevisionState, RevisionView, Rollback, VolumeView};
+use godwit_api::view::{
+    Deploy, Revise, Revised, RevisionOutcome, RevisionState, RevisionView, Rollback, VolumeView, is_kept_for,
+};
 use godwit_containers::Spec;
-use godwit_ledger::refusal::Refusal;
+use godwit_containers::containers::unnamed_volume;
+use godwit_containers::traits::ImageOps;
+use godwit_ledger::refusal::{Refusal, VolumeObstacle};
 use godwit_ledger::state::{State, StoredRevision};
 use godwit_options::clock::now;
-use godwit_options::is_unnamed_of;
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::cluster::PodHome;
 use godwit_protocol::container::Image;
 use godwit_protocol::policy::facts::ImageVariants;
 use godwit_protocol::profile::{Instance, Urgency};
 use godwit_protocol::record::revision::{Revision, RevisionOutcome as Outcome};
-use godwit_protocol::{ContainerId, Millis, Signed};
+use godwit_protocol::{ContainerId, ImageId, Millis, Signed};
 pub(crate) use owner::Prepared;
 
 use crate::admission::{Principal, Way};
@@ -219,6 +222,7 @@ impl Commands {
         let keeps_layer = prepared.keeps_layer;
         let new_image = prepared.accept(&order, &mut draft.deploy)?;
 
+        let left_behind = self.check_unnamed_volumes(&state, &draft, new_image, &caller).await?;
         let changes = Changes::between(&draft.present, &draft.deploy, new_image.is_some());
         let mut revised = Revised::new(container, base, RevisionOutcome::Unchanged);
         let recreates = changes.restarts && !keeps_layer;
@@ -256,11 +260,7 @@ impl Commands {
         revised.recreates = recreates;
         revised.notes.extend(passed_over.clone());
         revised.stale_tag_note = passed_over;
-        if matches!(draft.image, ImageWish::OfRevision(_)) && revised.restarts {
-            revised
-                .notes
-                .extend(Arc::clone(&self).volumes_left_behind(&state, &draft, caller).await.unwrap_or_default());
-        }
+        revised.notes.extend(left_behind);
         // The loop publishes its snapshot before it runs this closure.
         self.event_loop.core(|_| revised).await
     }
@@ -294,24 +294,46 @@ impl Commands {
         self.ask_with_image(Target::Container(container), caller, operation, own, &container.to_string()).await
     }
 
-    /// Notes on the anonymous volumes that updates have dropped at other sites. A rollback does not get them back.
-    async fn volumes_left_behind(
-        self: Arc<Self>,
+    /// Refuses a revision that may mount an anonymous volume empty whose data another site of this operator keeps. Returns notes on
+    /// those at other operators' sites, since any member can claim one.
+    async fn check_unnamed_volumes(
+        &self,
         state: &State,
         draft: &RevisionDraft,
-        caller: Caller,
-    ) -> Option<Vec<String>> {
-        let known = state.container(&draft.container)?;
+        new_image: Option<ImageId>,
+        caller: &Caller,
+    ) -> Result<Vec<String>, ApiProblem> {
+        let known = state.container(&draft.container).ok_or_else(|| unknown(&draft.container))?;
         let prefix = draft.deploy.options.unnamed_prefix(known.register.name.as_str(), draft.container);
-        let list = Arc::clone(&self.volumes).list(draft.deploy.tenant.clone(), caller).await.ok()?;
-        let all = list.volumes.iter().chain(&list.unreachable);
-        let left = all.filter(|one| one.site != known.owner && is_unnamed_of(&prefix, &one.name));
-        let note = |VolumeView { name, site_name, .. }: &VolumeView| {
-            format!(
-                "the data of an earlier volume is not mounted; {site_name} keeps it for `godwit volume export {name}`"
-            )
+        let [wanted, present] = [&draft.deploy, &draft.present].map(|deploy| {
+            Vec::from_iter(deploy.volumes.iter().map(|at| unnamed_volume(&prefix, at.as_str().trim_end_matches('/'))))
+        });
+        // This site may lack the image, and cannot tell at which paths it declares volumes.
+        let may_declare = match new_image {
+            Some(image) => self.context.runtime.image_has_volumes(image).await.unwrap_or(true),
+            None => false,
         };
-        Some(left.map(note).collect())
+        let is_new = |name: &String| (may_declare || wanted.contains(name)) && !present.contains(name);
+        if !may_declare && !wanted.iter().any(is_new) {
+            return Ok(Vec::new());
+        }
+        let list = Arc::clone(&self.volumes).list(draft.deploy.tenant.clone(), caller.clone()).await?;
+        let is_away = |one: &&VolumeView| {
+            is_kept_for(&prefix, &one.name)
+                && is_new(&one.name)
+                && list.named(&one.name).all(|it| it.site != known.owner)
+        };
+        let mut notes = Vec::new();
+        for VolumeView { name, site, site_name, .. } in list.volumes.iter().chain(&list.unreachable).filter(is_away) {
+            if !list.foreign.contains(site) {
+                let obstacle = VolumeObstacle::KeptAt(*site);
+                return Err(crate::volume_names::refused(state, &known.owner, name, obstacle));
+            }
+            notes.push(format!(
+                "the data of an earlier volume is not mounted; {site_name} keeps it for `godwit volume export {name}`"
+            ));
+        }
+        Ok(notes)
     }
 
     /// Refuses to mount a named volume empty whose data another site keeps, and has not declared in the ledger.
