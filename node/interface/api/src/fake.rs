@@ -139,7 +139,7 @@ pub fn sites() -> Vec<SiteView> {
         announced: Some(AnnouncedView {
             cluster: None,
             node: None,
-            version: "0.2.0".to_owned(),
+            version: "0.4.0".to_owned(),
             newest_rules: 2,
             streams: BTreeMap::from([("pull".to_owned(), vec![1, 1])]),
             cgroup: Some(2),

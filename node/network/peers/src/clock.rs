@@ -64,7 +64,7 @@ impl Endpoint {
     /// Tells a member the clock `system`, and asks for its own. In a large mesh a member that is not connected is dialled.
     ///
     /// # Errors
-    /// [`OpenError::Unsupported`] from an older release; [`OpenError::Io`] also if the exchange fails or takes too long.
+    /// As for [`Endpoint::open`]; [`OpenError::Io`] also if the exchange fails or takes too long.
     pub async fn ask_clock(&self, site: SiteId, system: fn() -> Time) -> Result<ClockAnswer, OpenError> {
         let (inner, protocol) = (&self.0, Protocol::Clock);
         let mut control = inner.control.clone();

@@ -44,7 +44,7 @@ pub enum Kind {
     Record,
     /// What sites have.
     Capacity,
-    /// Versions and status. The first release does not subscribe to this topic.
+    /// Versions and status.
     Announcement,
     /// The summaries that take the place of capacities and announcements in a large mesh.
     Summary,

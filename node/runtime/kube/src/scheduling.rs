@@ -58,7 +58,7 @@ fn scheduling_in(spec: &PodSpec) -> Scheduling {
     let mut tolerations = spec.tolerations.clone().unwrap_or_default();
     if let Some(at) = tolerations.iter().position(|it| it.key.as_deref() == Some(MARK)) {
         tolerations.remove(at);
-        // The chart of 0.2.0 adds this one next.
+        // A Pod that an earlier chart has admitted has this one next.
         if tolerations.get(at) == Some(&every_eviction(None)) {
             tolerations.remove(at);
         }

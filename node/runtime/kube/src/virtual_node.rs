@@ -25,7 +25,7 @@ use crate::{MOBILE_RUNTIME, VIRTUAL_NODE};
 /// The label that the RuntimeClass selects, and the taint that it tolerates.
 pub(crate) const MARK: &str = "godwit.io/virtual-node";
 
-/// Sites of 0.2.0 give the Node this label, which makes it an empty domain in every spread over hosts.
+/// A Node that outlives an upgrade may have this label, which makes it an empty domain in every spread over hosts.
 const HOSTNAME: &str = "kubernetes.io/hostname";
 
 /// The prefix of the Lease's annotations.

@@ -159,7 +159,7 @@ pub struct RunOptions {
     /// The group with which it moves.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub group: Option<GroupOptions>,
-    /// Its place in `pod`. Absent for a `MobilePod` that a site of 0.1.0 can run.
+    /// Its place in `pod`. It may be absent for a `MobilePod` with one container.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pod_member: Option<Box<PodMember>>,
 }
@@ -398,7 +398,7 @@ impl RunOptions {
     /// The longest stop timeout: half of the time for which an engine's answer is awaited.
     pub const STOP_TIMEOUT_MAX_S: u16 = 1800;
 
-    /// Whether no option is set. A site of the first release can run such a container.
+    /// Whether no option is set.
     #[must_use]
     pub fn is_default(&self) -> bool {
         *self == Self::default()

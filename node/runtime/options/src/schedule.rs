@@ -68,7 +68,7 @@ impl JobSchedule {
         cron.find_next_occurrence(&from, false).ok()?.timestamp().as_millisecond().try_into().ok().map(Time)
     }
 
-    /// Whether it has a step without a range, such as `0/15`. A site of 0.3.0 cannot read that.
+    /// Whether it has a step without a range, such as `0/15`.
     pub fn has_open_step(&self) -> bool {
         self.parse_with(false).is_err() && self.parts().is_ok()
     }

@@ -20,7 +20,11 @@ const fn removed(key: &'static str, value: &'static str, instead: &'static str) 
 const ANY: &str = "*";
 
 const REMOVED: &[Removed] = &[
-    removed("access_whole_state", "true", "a vehicle reads only its own containers; upgrade a godwit-client 0.1.0"),
+    removed(
+        "access_whole_state",
+        "true",
+        "a vehicle reads only its own containers; upgrade a godwit-client that asks for more",
+    ),
     removed("default_limits", "fixed", "a container has only the limits that it names, as by `--memory`"),
     removed("other_operators", "all", "another operator's containers need an agreement; see `godwit hosting --help`"),
     removed("prefix_guest_labels", "false", "the labels of other clusters' Pods get the prefix `guest.godwit.io`"),

@@ -86,7 +86,7 @@ pub async fn ps(api: &ApiClient, args: &PsArgs, out: Out) -> Result<(), CliError
     Ok(())
 }
 
-/// The reason for a container's failure, with the remedy. A site of an earlier release reports only the exit code.
+/// The reason for a container's failure, with the remedy.
 fn ending_line(container: &ContainerView) -> Option<String> {
     match container {
         ContainerView { name, waits_for: Some(awaited), schedule: Some(_), .. } => {
@@ -196,7 +196,7 @@ pub(in crate::cli) fn containers_table(containers: &[ContainerView], layout: Lay
     layout.table(&headings, &containers.into_iter().map(row).collect::<Vec<_>>(), &narrow)
 }
 
-/// A container's state, in which a crash differs from a stop. A site of an earlier release reports no cause, and there a code
+/// A container's state, in which a crash differs from a stop. Where no cause is reported, a code
 /// that `godwit stop` also gives (success, SIGKILL, SIGTERM) is never called a crash.
 fn state_with_exit(container: &ContainerView) -> String {
     if container.updating {

@@ -116,7 +116,7 @@ pub async fn upgrade(api: &ApiClient, args: &UpgradeArgs, out: Out) -> Result<()
         return out.show(&mesh, |mesh| format!("the mesh follows rules {}, the newest of this godwit\n", mesh.rules));
     }
     let mut received = received.transpose()?;
-    // A site of an earlier release proposes its own newest rules. The validator checks the sites for those.
+    // A site of 0.4.0 proposes its own newest rules. The validator checks the sites for those.
     let is_lower = |change: &MeshChange| matches!(change, MeshChange::Upgrade { rules } if *rules < mesh.newest_rules);
     if let Some(pending) = received.take_if(|pending| is_lower(&pending.proposal.change)) {
         return advance(api, &mesh, pending, args.force, None, out).await;

@@ -239,7 +239,7 @@ fn state(site: &SiteView) -> String {
     let state = match &site.capacity {
         _ if site.announced.as_ref().is_some_and(|announced| announced.engine_absent) => "no-engine",
         _ if site.announced.as_ref().is_some_and(|announced| announced.draining) => "draining",
-        // The first release does not announce which.
+        // Only its announcement says which.
         Some(capacity) if !capacity.accepting => "draining/no-engine",
         _ if site.placement.is_some_and(|placement| placement.asleep) => "asleep",
         _ if site.local => "here",

@@ -95,7 +95,7 @@ pub struct Container {
     pub address: Ipv4Addr,
     /// The name of its owner.
     pub site: String,
-    /// Whether the serving site has last said that it does not run. A site before 0.3.0 never says so.
+    /// Whether the serving site has last said that it does not run.
     #[serde(default)]
     pub stopped: bool,
     /// Whether the serving site has last said that it sleeps.

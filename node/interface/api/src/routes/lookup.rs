@@ -83,7 +83,7 @@ impl Api {
 pub(super) struct NoticeFilter {
     pub api: Api,
     pub caller: Caller,
-    /// Whether the caller has asked for endings. Released clients fail on a kind that they do not know.
+    /// Whether the caller has asked for endings. A client that has not may fail on that kind.
     pub endings: bool,
     /// The last offer that was looked up, and whether it is the tenant's. The notices of a handoff come in bursts.
     pub last: Option<(OfferId, bool)>,

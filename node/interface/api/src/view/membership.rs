@@ -153,7 +153,7 @@ pub struct InvitationView {
     /// When it expires, in ms since the Unix epoch.
     #[schema(value_type = u64)]
     pub expires: Time,
-    /// The number of sites that it admits in all. Earlier releases leave it out, and admit one.
+    /// The number of sites that it admits in all. Null means one.
     #[serde(default)]
     pub uses: Option<usize>,
     /// The names of the sites that have used it, oldest first.

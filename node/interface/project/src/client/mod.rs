@@ -54,7 +54,7 @@ pub struct ApiClient {
     endpoint: Endpoint,
     token: Option<String>,
     retries: bool,
-    /// The site's time in its last response. An older release sends none.
+    /// The site's time in its last response.
     site_time: Arc<Mutex<Option<Time>>>,
 }
 

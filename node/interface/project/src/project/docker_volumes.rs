@@ -114,7 +114,7 @@ impl Step<'_> {
         let mut volume: DockerVolumeView = match api.get(&path, &[]).await {
             Err(ApiError::Refused(ApiProblem { kind: Kind::NotFound, .. })) => {
                 let Some(site) = self.site() else { return Ok(InDocker::Nothing) };
-                // Another operator's site refuses the question, and so does one of an earlier release.
+                // Another operator's site refuses the question.
                 return match api.get::<DockerVolumeView>(&path, &[("site", site.clone())]).await {
                     Ok(volume) if !volume.was_copied || volume.has_changed => obstructed(
                         format!("Docker has a volume of that name at {site}"),

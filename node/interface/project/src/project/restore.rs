@@ -15,8 +15,8 @@ use crate::client::{ApiClient, containers};
 use crate::files::remote::RemoteFiles;
 use crate::terminal::output::Out;
 
-/// Reads the configs and secrets of a running container, which its specification does not reveal. One that cannot be read, as at
-/// a site of an earlier release, stays empty.
+/// Reads the configs and secrets of a running container, which its specification does not reveal. One that cannot be read
+/// stays empty.
 pub(super) async fn save_files(api: &ApiClient, Deployed { view, spec }: &mut Deployed, out: Out) {
     let first_entry = |input: &mut dyn BufRead, _: &mut dyn Write| {
         let (mut archive, mut content) = (tar::Archive::new(input.take(2 * FILES_MAX as u64)), Vec::new());

@@ -26,9 +26,6 @@ impl Terms {
     /// The terms of this release with an unpatched CRIU.
     pub const UNPATCHED: Self = Self::new(Self::NEWEST.repairs, 0);
 
-    /// As [`Self::UNPATCHED`].
-    pub const RELEASED: Self = Self::UNPATCHED;
-
     /// The terms of a site, for a move that is not forced.
     #[must_use]
     pub const fn new(repairs: u16, criu_patches: u16) -> Self {

@@ -1,4 +1,4 @@
-//! The frames of a layer transfer have the bytes that the first release sent.
+//! The frames of a layer transfer have the bytes that every release sends.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! The gossip topics have the names that the first release subscribed to.
+//! The gossip topics have the names that every release subscribes to.
 
 use godwit_protocol::MeshId;
 

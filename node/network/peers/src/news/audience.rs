@@ -80,7 +80,7 @@ mod tests {
         assert_eq!([Duration::ZERO, DOUBT].map(direct), [None, Some(1)], "the other may be up, until it stays silent");
         assert_eq!(direct(Duration::from_secs(RETRY.1)), None, "it may have started since");
         connect(2, false);
-        assert_eq!(direct(DOUBT), None, "an older release");
+        assert_eq!(direct(DOUBT), None, "a site without the news stream");
         connect(2, true);
         assert_eq!(direct(Duration::ZERO), Some(2));
     }

@@ -22,7 +22,7 @@ const ANSWER_MAX: Duration = Duration::from_secs(10);
 pub(crate) struct Pings {
     /// Reports the results of all connections.
     often: ping::Behaviour,
-    /// Makes the handlers of QUIC connections, which must still answer the pings of older releases.
+    /// Makes the handlers of QUIC connections, which must still answer pings.
     rarely: ping::Behaviour,
 }
 

@@ -26,7 +26,7 @@ pub enum PortRefusal {
     TooMany,
     #[error("the site's engine or firewall has failed; its log has the cause")]
     Failed,
-    /// Never reported: the port opens by itself, and older releases do not know this reason.
+    /// Never reported: the port opens by itself.
     #[error("the site has no route to the container yet")]
     Unrouted,
 }

@@ -108,7 +108,7 @@ pub(super) fn write_carried(dir: &Path, carried: &Carried) -> Result<(), ErrorKi
     write_json(&dir.join(CARRIED), carried)
 }
 
-/// Empty if the source runs the first release.
+/// Empty for a stored checkpoint without that file.
 pub(super) fn read_carried(dir: &Path) -> Result<Carried, ErrorKind> {
     let path = dir.join(CARRIED);
     let carried: Carried = match read_at_most(&path, PAGES_MAX).and_then(|json| Ok(serde_json::from_slice(&json)?)) {

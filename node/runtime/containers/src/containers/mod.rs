@@ -221,7 +221,7 @@ impl Containers {
 
     /// The terms under which a container leaves.
     fn terms_of(&self, container: ContainerId) -> Terms {
-        self.agreed().get(&container).copied().unwrap_or(Terms::RELEASED)
+        self.agreed().get(&container).copied().unwrap_or(Terms::UNPATCHED)
     }
 
     fn work_dir(&self, container: ContainerId) -> WorkDir {

@@ -1,7 +1,7 @@
 //! A volume's lineage: a random id that tells its data from that of an earlier or later volume with the same name.
 //!
 //! The id is an extended attribute of the volume's root directory, which containers cannot see. So every move, checkpoint, rename
-//! and backup carries it, also at a site of 0.3.0. A volume that 0.3.0 has created has none, and never gets one.
+//! and backup carries it. A volume that 0.3.0 has created has none, and never gets one.
 
 use std::path::Path;
 

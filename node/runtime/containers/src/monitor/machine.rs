@@ -143,17 +143,15 @@ fn processor() -> (CpuFeatures, u64) {
 
 #[cfg(test)]
 mod tests {
-    use godwit_protocol::machine::Passage;
-
     use super::*;
 
-    /// A site of an earlier release on the same machine announces only the flags of `/proc/cpuinfo`.
+    /// An old checkpoint of the same machine records only the flags of `/proc/cpuinfo`.
     #[tokio::test]
     async fn the_processor_shows_programs_what_its_kernel_lists() {
         let mut this = ThisMachine::with(Path::new("/nonexistent/criu")).await;
         this.platform.criu = 40_200;
         let (probed, listed) = (this.machine(), Machine::new(&this.platform, None, None));
-        assert_eq!(Passage::of(&listed.needs(), &listed, &probed), Passage::LiveAndBack);
+        assert_eq!(listed.needs().check(&probed), Ok(()));
         assert!((39..=57).contains(&this.traits.address_bits), "{this:?}");
     }
 }

@@ -265,7 +265,7 @@ impl Cluster {
             json!({ "name": short_name(pod.name()), "annotations": annotations, "ownerReferences": [owner] });
         let object = typed(json!({ "apiVersion": API_VERSION, "kind": KIND, "metadata": metadata, "spec": spec }))?;
         let api = self.mobile_pods_in(Some(pod.namespace()));
-        // The resource of release 0.1.0 drops constraints without an error.
+        // An outdated resource, which Helm does not upgrade, drops constraints without an error.
         if spec["constraints"].as_object().is_some_and(|all| !all.values().all(Value::is_null)) {
             let tried = answer(api.create(&PostParams { dry_run: true, ..PostParams::default() }, &object)).await?;
             if tried.data["spec"]["constraints"].is_null() {

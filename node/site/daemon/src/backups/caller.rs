@@ -67,7 +67,7 @@ impl Commands {
                 claims.push(tenancy.admit_restored(&mut member.deploy, &plan.replaced).await?);
             }
         }
-        // A site of 0.3.0 would create a plain container for an empty slot. It refuses an order that names one.
+        // The order names an empty slot, so that the restoring site creates no plain container for it.
         let is_empty = |volumes: &&VolumePlan| volumes.users(&self.context.ledger.borrow()).is_empty();
         let empty_slot = plan.volumes.as_ref().filter(is_empty).and_then(|its| its.place.as_ref());
         let slot = request.slot.clone().or(empty_slot.map(FleetPlace::label));

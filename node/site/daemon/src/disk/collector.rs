@@ -81,7 +81,7 @@ impl Collector {
     }
 }
 
-/// Whether an image may be collected. A site without either setting keeps its pulls, as released sites do.
+/// Whether an image may be collected. A site without either setting keeps its pulls.
 fn is_collectable(image: &SurveyedImage, is_configured: bool, now: Time) -> bool {
     let is_awaited = image.reference().is_none()
         && image.brought.as_ref().is_some_and(|brought| now.0.abs_diff(brought.last_used.0) < FIRST_USE.0);

@@ -23,7 +23,7 @@ const POLL: Duration = Duration::from_secs(2);
 /// The most members that are asked in one round.
 const ASKED_MAX: usize = 4;
 
-/// The most links of an answer that has the whole chain, as a site of 0.3.0 needs it.
+/// The most links of an answer that has the whole chain.
 const WHOLE_CHAIN_MAX: usize = 256;
 
 impl Governance {

@@ -1,6 +1,6 @@
 //! An invitation as its site stores it: its terms, and the sites that have used it.
 //!
-//! Invariant: the first use is stored where 0.3.0 reads it, so that release takes a partly used invitation for used up.
+//! The first use has a field of its own, which is all that an old file has.
 
 use godwit_api::view::{InvitationState, InvitationView, Invite};
 use godwit_options::clock::now;

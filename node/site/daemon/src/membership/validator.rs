@@ -132,7 +132,7 @@ fn outdated(core: &LoopCore, rules: u16) -> Vec<OutdatedView> {
         let reason = match software {
             Some(software) => format!("runs godwit {}", software.version),
             None if core.context.net.is_reachable(&member.site) => {
-                "runs the first release, or has just started".to_owned()
+                "announces no version, or has just started".to_owned()
             }
             None => "is not connected".to_owned(),
         };

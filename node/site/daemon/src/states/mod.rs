@@ -29,7 +29,7 @@ use tokio::sync::watch;
 
 use super::history::History;
 
-/// A site's report with its containers' endings and its ports, of which a site of an earlier release sends none.
+/// A site's report with its containers' endings and its ports.
 #[derive(Debug, PartialEq, Eq)]
 struct SiteReport {
     report: Report,
@@ -142,7 +142,7 @@ impl StateTable {
         entry.map_or((None, 0), |entry| (entry.health, entry.restarts))
     }
 
-    /// A container's last ending, as its owner reports it. Of an earlier release only a failing health check is known.
+    /// A container's last ending, as its owner reports it. Without one, a failing health check stands in.
     pub fn ending(&self, id: &ContainerId, known: &Container) -> Option<Ending> {
         let reported = self.0.get(&known.owner)?.endings.get(id).filter(|ending| ending.epoch == known.epoch);
         let is_unhealthy = self.supervision(id, known).0 == Some(Health::Unhealthy);

@@ -139,7 +139,7 @@ impl Volumes {
         Ok(held.into_iter().chain(self.context.runtime.kept_volumes(of.scope).await.map_err(engine)?).collect())
     }
 
-    /// Whether a site has a mandate of this site's operator. One of an earlier release shows it only as a container's home.
+    /// Whether a site has a mandate of this site's operator. If the ledger records no operator of it, it is asked.
     pub async fn is_operators(&self, site: SiteId, caller: &Caller) -> bool {
         let admission = self.context.admission();
         if let Some(operator) = admission.state.operator_of(&site).filter(|_| site != self.context.me) {

@@ -196,7 +196,7 @@ impl Volumes {
             frame = session.next().await?;
         }
         let () = self.remote.answer_in(frame).await?;
-        // A site of an earlier release takes no such note, which must not hold a drain up.
+        // A note that did not arrive must not hold a drain up.
         if let Err(problem) = passed {
             let (name, target) = (kept.name(), self.context.name_of(&target));
             self.context.alert(

@@ -16,7 +16,7 @@ const INTERVAL: Duration = Duration::from_millis(500);
 /// The rate is that of this last stretch. A longer average would remember a cut, or the data that a retry has reused.
 const WINDOW: Duration = Duration::from_secs(3);
 
-/// Sets `is_owner_silent` while the owner gives no answer: it is of an older release, or this site may not ask it.
+/// Sets `is_owner_silent` while the owner gives no answer, as when this site may not ask it.
 pub(super) async fn show_progress(
     api: &ApiClient,
     offer: OfferId,

@@ -49,8 +49,7 @@ pub async fn leave(args: &LeaveArgs, file: Option<&Path>, out: Out) -> Result<()
     let config = Config::load(file, std::env::vars(), &[])?;
     let (api, wait) = (ApiClient::local(&config)?, Duration::from_millis(args.timeout.0));
     let status: StatusView = api.get(&["v1", "status"], &[]).await?;
-    // A site of an earlier release keeps its seat, and may lack the route.
-    let hands_seat_on = api.get::<MeshView>(&["v1", "mesh"], &[]).await.is_ok_and(|mesh| mesh.hands_seat_on);
+    let hands_seat_on = api.get::<MeshView>(&["v1", "mesh"], &[]).await?.hands_seat_on;
     let keeps_seat = status.role == Some(Role::Validator) && !hands_seat_on;
     if keeps_seat && status.validators == 1 {
         let remedy = match status.members {

@@ -144,7 +144,7 @@ pub struct Sites {
     pub seen: watch::Receiver<Seen>,
     /// Whether the containers are stopped.
     pub is_stopped: Arc<AtomicBool>,
-    /// The mesh's time. While it is 0 the sites give none, as those of earlier releases.
+    /// The mesh's time. While it is 0 the sites give none.
     pub time: Arc<AtomicU64>,
 }
 

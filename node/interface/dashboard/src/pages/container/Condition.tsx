@@ -57,7 +57,7 @@ export function Condition({ view }: { view: View }) {
   if (state === "failed") {
     return <Notice tone="error" title="Its site cannot run it" remedy="`godwit health` at that site says why." />;
   }
-  // A site of an earlier release reports no cause.
+  // Its site has reported no cause.
   if (state === "stopped" && !ending && view.exit_code) {
     return (
       <Notice

@@ -111,7 +111,7 @@ impl<'a> Expansion<'a> {
     }
 }
 
-/// Whether a number is more likely a umask, a PIN or a version: `022`, `1_2` or `8.0`. Release 0.1.0 kept these too.
+/// Whether a number is more likely a umask, a PIN or a version: `022`, `1_2` or `8.0`.
 fn has_telling_spelling(text: &str) -> bool {
     let digits = text.trim_start_matches(['-', '+']);
     digits.starts_with('0') && digits.bytes().all(|byte| byte.is_ascii_digit())

@@ -85,7 +85,7 @@ pub fn device(short: &str) -> Option<Value> {
 /// Splits a command as Compose does. Unlike a shell it knows no comments, drops backslashes within double quotes, and stops
 /// at the first operator, which is returned too.
 ///
-/// Unlike Compose it keeps an operator inside a word, as in a URL or a password, and the backslash of `"\n"`, as 0.1.0 did.
+/// Unlike Compose it keeps an operator inside a word, as in a URL or a password, and the backslash of `"\n"`.
 pub fn words(line: &str) -> Result<(Vec<String>, Option<char>), &'static str> {
     const OPERATORS: [char; 5] = [';', '&', '|', '<', '>'];
     const OPEN: &str = "a quote is not closed, or a backslash ends the text";

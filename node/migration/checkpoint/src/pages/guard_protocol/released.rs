@@ -1,4 +1,4 @@
-//! The guard's messages have the bytes that the first release sent: after an upgrade, a new service meets an old guard.
+//! The guard's messages have the bytes that every release sends: after an upgrade, a new service meets an old guard.
 
 use super::{GuardMessage, VERSION};
 

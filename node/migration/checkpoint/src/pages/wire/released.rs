@@ -1,8 +1,8 @@
-//! Page requests and batches have the bytes that the first release sent.
+//! Page requests and batches have the bytes that every release sends.
 
 use super::{Batcher, Content, Request, Unbatcher, greet};
 
-/// The only page size of the first release.
+/// The page size of the samples.
 const PAGE: u64 = 4096;
 const PAGE_BYTES: usize = 4096;
 

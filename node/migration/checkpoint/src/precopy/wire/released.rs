@@ -1,9 +1,9 @@
-//! Pre-copy frames have the bytes that the first release sent.
+//! Pre-copy frames have the bytes that every release sends.
 
 use super::{Encoder, Entry, Reader, greet};
 use crate::precopy::{Final, Valid};
 
-/// The only page size of the first release.
+/// The page size of the samples.
 const PAGE: u64 = 4096;
 const PAGE_BYTES: usize = 4096;
 

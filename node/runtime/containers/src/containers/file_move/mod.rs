@@ -136,7 +136,7 @@ impl Containers {
         if found.state != crate::State::Prepared {
             let has_files = |path: &Path| fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_some());
             if let Some((at, _)) = left.iter().find(|(at, path)| is_lasting(&deploy, at) && has_files(path)) {
-                let object = format!("is stateless, and an earlier release cannot take its volume {at}");
+                let object = format!("is stateless, and a site of 0.4.0 cannot take its volume {at}");
                 return Err(Obstacle::of_container(object, "upgrade the sites, and run `godwit upgrade`").into());
             }
             self.check_sleeps_as_offered(container, plan.and_then(|plan| plan.sleep), dir).await?;

@@ -32,8 +32,7 @@ pub(crate) use target::{apply_at, follow_log};
 /// In place of a tree's number.
 const LOG: u8 = u8::MAX;
 
-/// Asks for the log without the lines that the target has. The source repeats this byte, and then reads the target's list. Godwit
-/// 0.3.0 knows no such tree, and closes the stream.
+/// Asks for the log without the lines that the target has. The source repeats this byte, and then reads the target's list.
 const ABRIDGED_LOG: u8 = LOG - 1;
 
 /// The root of a tree to synchronise.

@@ -1,4 +1,4 @@
-//! The commands between sites have the bytes that the third release sent: operations, frames, inputs and answers.
+//! The commands between sites have the bytes that 0.4.0 sends: operations, frames, inputs and answers.
 
 use std::fmt::Debug;
 

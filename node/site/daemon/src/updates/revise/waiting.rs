@@ -33,7 +33,7 @@ use crate::waiting_revisions::{OrderingUser, WaitingRevision};
 /// The life of the signature on a revision that may wait for a run. A failed one is reported for as long again.
 pub(super) const SIGNATURE_LIFE: Millis = Millis(7 * 86_400_000);
 
-/// A signature with a shorter life is from a site that expects the revision at once, such as one of an earlier release.
+/// A signature with a shorter life is from a site that expects the revision at once.
 const LIFE_LEAST: Millis = Millis(3_600_000);
 
 const POLL: Duration = Duration::from_millis(500);

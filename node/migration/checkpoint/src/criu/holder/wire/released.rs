@@ -1,4 +1,4 @@
-//! The holder's messages have the bytes that the first release sent: a holder outlives the site that started it.
+//! The holder's messages have the bytes that every release sends: a holder outlives the site that started it.
 
 use prost::Message;
 
