@@ -47,9 +47,6 @@ pub const SEAT_RULES: u16 = 4;
 /// The rules from which the ledger has fleets.
 pub const FLEET_RULES: u16 = 4;
 
-/// The first rules under which containers sleep.
-pub const SLEEP_RULES: u16 = 4;
-
 /// The first rules under which an offer that follows a client holds none of its signals.
 pub const VOUCHER_RULES: u16 = 4;
 
@@ -78,6 +75,9 @@ pub const LABEL_CASE_RULES: u16 = 5;
 /// neither a claim on a volume nor a replaced key takes anything from it.
 pub const STRANGER_RULES: u16 = 5;
 
+/// The oldest rules under which a site of this release does all its work.
+pub const OLDEST_RUN_RULES: u16 = 5;
+
 /// The newest rules of Godwit 0.4.0, the oldest release that this one works beside.
 pub const OLDEST_PEER_RULES: u16 = 5;
 
@@ -94,6 +94,12 @@ pub const UNFIT_TARGET: &str = "unfit target: ";
 #[must_use]
 pub const fn supports(rules: u16) -> bool {
     FIRST_RULES <= rules && rules <= NEWEST_RULES
+}
+
+/// Whether a mesh under these rules only keeps its containers running, until `godwit upgrade`.
+#[must_use]
+pub const fn awaits_upgrade(rules: u16) -> bool {
+    rules < OLDEST_RUN_RULES
 }
 
 /// A site's versions and status, gossiped on a topic of their own.

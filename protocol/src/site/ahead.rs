@@ -20,7 +20,6 @@ use crate::policy::mobility::{DISPLACED, LONGEST_WAIT, Mobility, TURNED};
 use crate::record::bid::Reason;
 use crate::record::offer::OfferReason;
 use crate::units::{Millis, Time};
-use crate::version::TAGGED_RULES;
 
 /// A waiting offer ends when no prediction has confirmed it for this long; sooner if another site is predicted.
 const UNCONFIRMED: Millis = Millis(5_000);
@@ -90,7 +89,7 @@ impl Site {
     }
 
     fn predicts(&self) -> bool {
-        self.mobility == Mobility::Predictive && self.versions.ledger.rules >= TAGGED_RULES
+        self.mobility == Mobility::Predictive
     }
 
     /// Whether a client's report of a weak signal may move a container.

@@ -13,7 +13,6 @@ use crate::id::{ContainerId, OfferId};
 use crate::record::Message;
 use crate::record::abort::NeverYielded;
 use crate::units::Time;
-use crate::version::SEAT_RULES;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Alone {
@@ -59,7 +58,7 @@ impl Site {
     /// handoff in doubt.
     pub(super) fn mark_aborts(&self, offer: &OfferId, effects: &mut [Effect]) {
         let has_not_yielded = self.sources.get(offer).is_some_and(|source| source.aborts_without_yield());
-        if !has_not_yielded || self.versions.ledger.rules < SEAT_RULES {
+        if !has_not_yielded {
             return;
         }
         for effect in effects {

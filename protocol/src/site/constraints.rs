@@ -10,7 +10,6 @@ use crate::constraints::{Constraints, SiteIdentity};
 use crate::id::{ContainerId, SiteId};
 use crate::lan::LanAddress;
 use crate::record::bid::Reason;
-use crate::version::CONSTRAINT_RULES;
 
 impl Site {
     /// Takes the sites' operators and labels from the state that [`Site::recover`] is about to be given.
@@ -20,12 +19,11 @@ impl Site {
 
     /// The constraints of a container and of its followers.
     pub(super) fn constraints(&self, container: &ContainerId) -> Vec<Constraints> {
-        let members = self.group_members(container).filter(|_| self.versions.ledger.rules >= CONSTRAINT_RULES);
         let of_member = |id| {
             let attributes = self.container_attributes(&id);
             [attributes.get(), LanAddress::of(attributes, self.versions.ledger.rules).map(|its| its.constraints())]
         };
-        members.flat_map(of_member).flatten().collect()
+        self.group_members(container).flat_map(of_member).flatten().collect()
     }
 
     /// A test of whether a site is eligible, and allowed to have a local container.

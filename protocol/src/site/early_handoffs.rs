@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use super::Site;
 use crate::attributes::Attributes;
 use crate::effect::Effect;
-use crate::handoff::early::{EARLY_RULES, Early, EarlyMessage, Signal};
+use crate::handoff::early::{Early, EarlyMessage, Signal};
 use crate::handoff::files::FileMove;
 use crate::handoff::{Input, Stage};
 use crate::id::{ContainerId, OfferId, SiteId};
@@ -18,10 +18,6 @@ impl Site {
     pub const fn with_early_handoffs(mut self, consents: bool) -> Self {
         self.hands_over_early = consents;
         self
-    }
-
-    pub(super) const fn allows_early_handoffs(&self) -> bool {
-        self.hands_over_early && self.versions.ledger.rules >= EARLY_RULES
     }
 
     /// The dirty memory that an offer's source is to send behind its `Yield`: what the link carries until this site's first request
@@ -36,7 +32,7 @@ impl Site {
 
     /// The consent for a new offer with these attributes. Only post-copy qualifies: it depends on both hosts until `Done` anyway.
     pub(super) fn early_consent(&self, container: &ContainerId, attributes: &Attributes) -> Option<Early> {
-        let consents = self.allows_early_handoffs()
+        let consents = self.hands_over_early
             && self.profile(container)?.mode.uses_postcopy()
             && self.deadline.is_none()
             && !attributes.has::<FileMove>()
@@ -46,7 +42,7 @@ impl Site {
 
     /// The ledger's value for an offer's current attempt. Before its `Ready`, the attribute may still be that of an earlier attempt.
     pub(super) fn early_stage(&self, offer: &OfferId) -> Option<Early> {
-        let stored = self.offer_attributes(offer).get().filter(|_| self.versions.ledger.rules >= EARLY_RULES)?;
+        let stored = self.offer_attributes(offer).get().filter(|_| !self.awaits_upgrade())?;
         let is_ready = self.offers.get(offer).is_some_and(|open| open.stage == Stage::Ready);
         Some(if is_ready { stored } else { Early::Offered })
     }

@@ -9,13 +9,8 @@ use crate::id::{ContainerId, SiteId};
 use crate::record::bid::Reason;
 use crate::record::offer::{Offer, OfferReason};
 use crate::units::{Bytes, Epoch, Millis};
-use crate::version::FILE_RULES;
 
 impl Site {
-    pub(super) const fn moves_files(&self) -> bool {
-        self.versions.ledger.rules >= FILE_RULES
-    }
-
     pub(super) fn note_stopped(&mut self, container: ContainerId, epoch: Option<Epoch>) {
         match epoch {
             Some(epoch) => self.placement.stopped.insert(container, epoch),
@@ -27,9 +22,9 @@ impl Site {
         self.placement.stopped.get(member).is_some_and(|epoch| self.epoch_of(member) == Some(*epoch))
     }
 
-    /// Whether a local container and all its followers are stopped or asleep, and the rules let them move so.
+    /// Whether a local container and all its followers are stopped or asleep.
     pub(super) fn moves_stopped(&self, leader: &ContainerId) -> bool {
-        self.moves_files() && (self.sleeps(leader) || self.group_members(leader).all(|id| self.is_member_stopped(&id)))
+        self.sleeps(leader) || self.group_members(leader).all(|id| self.is_member_stopped(&id))
     }
 
     /// The size of the files that would move with a local container's group, with its checkpoint if it sleeps.
@@ -53,7 +48,7 @@ impl Site {
     /// kinds alternate, so that a container keeps its memory if a fitting site turns up. A sleeper must wake first, which only
     /// a drain has room for.
     pub(super) fn falls_back_to_restart(&mut self, leader: ContainerId, is_drain: bool) -> bool {
-        if !(self.moves_files() && self.owns(&leader) && self.is_stateful(&leader) && self.is_movable(&leader)) {
+        if !(self.owns(&leader) && self.is_stateful(&leader) && self.is_movable(&leader)) {
             return false;
         }
         let may_follow = self.draining == is_drain && self.allows_restart(&leader, is_drain);
@@ -84,7 +79,7 @@ impl Site {
     pub(super) fn file_move(&self, leader: &ContainerId, why: &OfferReason) -> Option<FileMove> {
         let (is_stopped, is_asleep) = (self.moves_stopped(leader), self.sleeps(leader));
         let may_restart = !is_asleep && self.wants_restart(leader, why);
-        (self.moves_files() && (is_stopped || may_restart || !self.is_stateful(leader))).then_some(FileMove {
+        (is_stopped || may_restart || !self.is_stateful(leader)).then_some(FileMove {
             is_stopped,
             may_restart,
             is_asleep,
@@ -108,7 +103,7 @@ impl Site {
     }
 
     pub(super) fn offered_files(&self, open: &Open) -> Option<FileMove> {
-        self.offer_attributes(&open.id).get().filter(|_| self.moves_files())
+        self.offer_attributes(&open.id).get()
     }
 
     /// An offered container's profile, with the mode and the limit of downtime of a move to this site.

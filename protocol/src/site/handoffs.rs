@@ -10,15 +10,10 @@ use crate::handoff::{self, Open, Source, Target};
 use crate::id::{ContainerId, OfferId, SiteId};
 use crate::record::offer::Offer;
 use crate::units::{Bytes, Time};
-use crate::version::TAGGED_RULES;
 
 impl Site {
     /// Passes an input to this site's state machine for a handoff. A site is never both its source and its target.
-    pub(super) fn handoff(&mut self, now: Time, offer: OfferId, mut input: handoff::Input) -> Vec<Effect> {
-        // Rules without attributes would refuse a `Done` that reports the loss.
-        if let handoff::Input::Outcome(_, handoff::Outcome::Filled { has_lost_memory, .. }) = &mut input {
-            *has_lost_memory &= self.versions.ledger.rules >= TAGGED_RULES;
-        }
+    pub(super) fn handoff(&mut self, now: Time, offer: OfferId, input: handoff::Input) -> Vec<Effect> {
         let stage = self.early_stage(&offer);
         self.sources.entry(offer).and_modify(|source| source.agreement.stage = stage);
         self.targets.entry(offer).and_modify(|target| target.agreement.stage = stage);
@@ -39,6 +34,14 @@ impl Site {
             let effects = target.step(now, input, || verdict.unwrap_or(Ok(())));
             (effects, target.is_over().then(|| target.container()))
         };
+        // A handoff must end under any rules, so its records go without the attributes that those would refuse.
+        for effect in &mut effects {
+            if let Effect::Append(message) = effect
+                && message.since_rules() > self.versions.ledger.rules
+            {
+                *message = message.untagged().clone();
+            }
+        }
         if let Some(container) = over {
             self.sources.remove(&offer);
             self.targets.remove(&offer);

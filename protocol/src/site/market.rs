@@ -203,7 +203,9 @@ impl Site {
         }
         // Two handoffs of one container must not overlap in the engine or in the journal.
         let waits = self.awaits_cleanup(open);
-        let verdict = if self.is_busy(&open.body.container) && !waits {
+        let verdict = if self.awaits_upgrade() {
+            Err(Reason::Failed(Text::clipped("it takes containers only after `godwit upgrade`")))
+        } else if self.is_busy(&open.body.container) && !waits {
             Err(Reason::Failed(Text::clipped("an earlier handoff of the container is not settled here")))
         } else {
             self.check_admission(open)

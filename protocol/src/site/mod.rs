@@ -393,7 +393,7 @@ impl Site {
                 self.learn(now, &capacity);
                 vec![]
             }
-            Input::Report(report) if self.is_voucher(&report.body) => self.vouched(now, report),
+            Input::Report(report) if report.body.signals.is_empty() => self.vouched(now, report),
             Input::Report(report) => self.reported(now, report),
             Input::Ledger { time, event } => self.committed(now, time, event),
             Input::Refused(message) => self.refused(now, &message),

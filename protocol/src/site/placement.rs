@@ -12,7 +12,7 @@ use crate::attributes::Attributes;
 use crate::availability::Outlook;
 use crate::bounded::Text;
 use crate::capacity::{Capacity, Platform};
-use crate::container::{Image, Kind};
+use crate::container::{Image, };
 use crate::device::{BidDevices, HostDevices};
 use crate::handoff::Open;
 use crate::id::{ContainerId, ImageId, OfferId, SiteId};
@@ -27,7 +27,7 @@ use crate::record::bid::Reason;
 use crate::record::membership::Role;
 use crate::record::offer::{Offer, OfferReason};
 use crate::units::{Bytes, Epoch, MilliCpu, PerMille, Time};
-use crate::version::FIRST_RULES;
+use crate::version::OLDEST_RUN_RULES;
 
 /// The operator's settings for placement. The policy `classic` ignores them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -136,7 +136,7 @@ impl Default for PlacementState {
     fn default() -> Self {
         Self {
             config: PlacementConfig::default(),
-            strategy: Strategy::of(FIRST_RULES, &Parameters::default()),
+            strategy: Strategy::of(OLDEST_RUN_RULES, &Parameters::default()),
             peers: BTreeMap::new(),
             round_trips: BTreeMap::new(),
             gpu: GpuUse::default(),
@@ -309,9 +309,6 @@ impl Site {
     }
 
     pub(super) fn variant(&self, container: &ContainerId, platform: &Platform) -> Option<Image> {
-        self.profile(container).filter(|profile| {
-            self.moves_files() || profile.kind == Kind::Stateless && self.group(container).is_none()
-        })?;
         self.container_attributes(container).get::<ImageVariants>()?.of(platform.architecture.as_str()).cloned()
     }
 

@@ -336,7 +336,7 @@ impl Site {
         let lacked = attributes.get().filter(|_| !self.pace.images.contains_key(&open.body.needs.image));
         let (ImageBytes(image), files) = (lacked.unwrap_or_default(), attributes.get().unwrap_or_default());
         let facts = attributes.get()?;
-        let is_early = self.allows_early_handoffs() && attributes.has::<Early>();
+        let is_early = self.hands_over_early && attributes.has::<Early>();
         Some(Basis { files, image, is_early, ..self.basis(facts, &open.source, &open.body.container) })
     }
 
@@ -349,7 +349,7 @@ impl Site {
         let (files, image, link) = (FileBytes::default(), Bytes(0), self.limited_link(source));
         let places_late = self.places_pages_late(container);
         let source_kernel = self.peers.get(source).map(|peer| peer.capacity.platform.kernel);
-        let (is_early, source_us) = (self.allows_early_handoffs(), round_trip(source));
+        let (is_early, source_us) = (self.hands_over_early, round_trip(source));
         Basis { facts, files, image, link, places_late, is_early, source_kernel, source_us, quorum_us }
     }
 

@@ -8,7 +8,6 @@ use crate::effect::Effect;
 use crate::fleet::{FleetSlot, Slot};
 use crate::handoff::Open;
 use crate::record::offer::OfferReason;
-use crate::returns::RETURN_RULES;
 use crate::{ContainerId, SiteId, Time};
 
 impl Site {
@@ -38,7 +37,7 @@ impl Site {
     pub(super) fn other_replicas(&self, container: &ContainerId) -> BTreeMap<SiteId, usize> {
         let (ledger, mut counts) = (&self.versions.ledger, BTreeMap::new());
         let own = self.container_attributes(container).get::<FleetSlot>();
-        let Some(own) = own.filter(|own| ledger.rules >= RETURN_RULES && matches!(own.slot, Slot::Replica(_))) else {
+        let Some(own) = own.filter(|own| matches!(own.slot, Slot::Replica(_))) else {
             return counts;
         };
         let is_other = |its: FleetSlot| its.fleet == own.fleet && its.slot != own.slot;

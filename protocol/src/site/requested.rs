@@ -11,7 +11,6 @@ use crate::handoff::Open;
 use crate::id::{ContainerId, OfferId, SiteId};
 use crate::record::offer::{Offer, OfferReason, PreferredOnly};
 use crate::units::Time;
-use crate::version::TAGGED_RULES;
 
 /// An operator's request to a site. No request makes another site take a container: that site must bid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,14 +25,14 @@ pub enum OperatorCommand {
     },
     /// Start or stop draining. A draining site offers all its containers and accepts none.
     Drain(bool),
-    /// Offer one container to one site. It stays if that site does not take it. Needs rules 2.
+    /// Offer one container to one site. It stays if that site does not take it.
     MigrateTo {
         /// The container to migrate.
         container: ContainerId,
         /// The only site that may get it.
         target: SiteId,
     },
-    /// Offer one container as files: it is stopped here, and started at its target. Needs rules 4.
+    /// Offer one container as files: it is stopped here, and started at its target.
     Restart {
         /// The container to migrate.
         container: ContainerId,
@@ -60,7 +59,7 @@ impl Site {
         destination: Destination,
         restarts: bool,
     ) -> Vec<Effect> {
-        if !self.owns(&container) || restarts && !self.moves_files() {
+        if !self.owns(&container) {
             return vec![];
         }
         let stay = self.placement.stays.entry(container).or_default();
@@ -85,8 +84,6 @@ impl Site {
     ) -> Option<Effect> {
         match destination {
             Destination::Best { prefer } => self.offer(now, id, OfferReason::Manual { prefer }),
-            // Without attributes the offer would be open to all.
-            Destination::Only(_) if self.versions.ledger.rules < TAGGED_RULES => None,
             Destination::Only(site) => match self.offer(now, id, OfferReason::Manual { prefer: Some(site) })? {
                 Effect::Append(offer) => {
                     let attributes = offer.attributes().clone().with(&PreferredOnly);

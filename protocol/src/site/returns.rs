@@ -15,7 +15,7 @@ use crate::handoff::Open;
 use crate::policy::mobility::Mobility;
 use crate::record::bid::Reason;
 use crate::record::offer::{Offer, OfferReason};
-use crate::returns::{DueReturn, RETURN_AFTER, RETURN_RULES, Returning, WantedBack};
+use crate::returns::{DueReturn, RETURN_AFTER, Returning, WantedBack};
 use crate::{ContainerId, Millis, OfferId, SiteId, Time};
 
 /// The head start of each owner over the next one, so that their offers to one site seldom collide.
@@ -50,9 +50,8 @@ impl Site {
 
     /// The attribute by which a drain's offer asks the ledger to remember this site.
     pub(super) fn wanted_back(&self, offer: &Offer) -> Option<WantedBack> {
-        let is_recorded = self.versions.ledger.rules >= RETURN_RULES;
         let may_return = self.named_only(&offer.container, &self.config.me).is_none();
-        (self.returns.wants_back && is_recorded && may_return && offer.why == OfferReason::Drain).then_some(WantedBack)
+        (self.returns.wants_back && may_return && offer.why == OfferReason::Drain).then_some(WantedBack)
     }
 
     /// Whether a local container's last offer was a return. Its failure delays no drain.

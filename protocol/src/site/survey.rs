@@ -22,7 +22,6 @@ use crate::policy::{Departure, spread};
 use crate::record::bid::Bid;
 use crate::record::offer::{MAX_NAMED, MIN_NAMED, Offer, OfferReason};
 use crate::units::{PerMille, Time};
-use crate::version::TAGGED_RULES;
 
 /// The most edge sites that a single offer names. Two places remain, for the predicted or preferred site and a cloud site.
 const WIDE: usize = MAX_NAMED - 2;
@@ -60,7 +59,7 @@ impl Site {
         let allowed = usize::try_from(self.versions.ledger.parameters.max_open_offers()).unwrap_or(usize::MAX);
         let most = self.policy().placement().concurrent_offers().min(allowed.saturating_sub(self.sources.len()));
         let mut effects = vec![];
-        if most > 1 && departures.len() > 1 && now >= self.placement.single_until {
+        if most > 1 && departures.len() > 1 && now >= self.placement.single_until && !self.awaits_upgrade() {
             let mut promised = Promised::new();
             for Departure { container, why } in departures.iter().take(most).cloned() {
                 effects.extend(self.draft(container, why).and_then(|offer| self.ask(now, offer, Some(&mut promised))));
@@ -73,15 +72,14 @@ impl Site {
 
     /// A single offer for a local container.
     pub(super) fn offer(&mut self, now: Time, container: ContainerId, why: OfferReason) -> Option<Effect> {
+        if self.awaits_upgrade() {
+            return None;
+        }
         let offer = self.as_carried(self.draft(container, why)?)?;
         if !self.is_classic() {
             return self.ask(now, offer, None);
         }
-        let silent = if self.versions.ledger.rules < TAGGED_RULES {
-            Omissions::default()
-        } else {
-            self.unheard(now, &container)
-        };
+        let silent = self.unheard(now, &container);
         let named = self.named(now, &offer, silent.least_named(self.destinations(&container)));
         let attributes = if silent.0.is_empty() { Attributes::default() } else { Attributes::default().with(&silent) };
         Some(self.submit(now, Offer { named, ..offer }, &attributes))

@@ -30,6 +30,7 @@ use crate::event::EndReason;
 use crate::handoff::direct::DirectMessage;
 use crate::handoff::{JournalEntry, Stage};
 use crate::id::{Hash, ImageId, MeshId};
+use crate::record::amendment::MeshChange;
 use crate::record::bid::{Bid, Decline, Reason};
 use crate::record::done::{Done, Spans};
 use crate::record::offer::{Offer, OfferReason};
@@ -37,6 +38,7 @@ use crate::record::register::Register;
 use crate::report::Signal;
 use crate::signed::Signed;
 use crate::units::{Dbm, PerMille};
+use crate::version::{NEWEST_RULES, Software};
 
 const MESH: MeshId = MeshId([1; 32]);
 const START: Time = Time(1_000_000);
@@ -138,6 +140,13 @@ fn members_of(many: u8) -> BTreeMap<SiteId, Role> {
     (0..many).map(|n| (site(n), Role::Member)).collect()
 }
 
+/// A site that places by the simplest policy, and moves nothing ahead of time.
+fn classic_site(me: u8) -> Site {
+    let mut site = Site::new(Config { me: site(me), ..config() }, 0).with_mobility(Mobility::Reactive);
+    site.placement.strategy.policy = crate::policy::Policy::Classic;
+    site
+}
+
 /// The site under test, and its clock.
 struct Bench {
     site: Site,
@@ -154,7 +163,7 @@ impl Bench {
     }
 
     fn at(me: u8, members: BTreeMap<SiteId, Role>) -> Self {
-        let mut site = Site::new(Config { me: site(me), ..config() }, 0);
+        let mut site = classic_site(me);
         site.recover(START, members, BTreeMap::new(), vec![], &[]);
         Self { site, now: START }
     }
@@ -167,6 +176,12 @@ impl Bench {
         }
         bench.later(60_000);
         bench
+    }
+
+    /// Puts the site under these rules, with the default policy.
+    fn under(mut self, rules: u16) -> Self {
+        self.sees(Event::Amended { change: MeshChange::Upgrade { rules } });
+        self
     }
 
     fn later(&mut self, ms: u64) -> &mut Self {
@@ -192,6 +207,10 @@ impl Bench {
 
     fn hears(&mut self, n: u8, used: u64) {
         self.hears_platform(n, used, config().platform);
+        let attributes = Attributes::default().with(&Software { version: Text::default(), newest_rules: NEWEST_RULES });
+        // A test's own announcement at the same time replaces this one.
+        let announcement = Announcement { sequence: self.now.0 - 1, attributes };
+        self.on(Input::Announcement(Signed::sign(&MESH, &key(n), announcement).unwrap()));
     }
 
     fn hears_platform(&mut self, n: u8, used: u64, platform: Platform) {
@@ -270,6 +289,13 @@ fn bid(effects: &[Effect]) -> Option<Bid> {
         }
         _ => None,
     }
+}
+
+fn abort(effects: &[Effect]) -> Option<&crate::record::abort::Abort> {
+    effects.iter().find_map(|effect| {
+        let Effect::Append(message) = effect else { return None };
+        if let Message::Abort(abort) = message.untagged() { Some(abort) } else { None }
+    })
 }
 
 fn closed(offer: u8) -> Event {
@@ -363,7 +389,7 @@ fn a_container_does_not_go_to_a_site_that_has_left_the_mesh_since_its_award() {
     bench.sees(Event::MembershipChanged { change: crate::record::membership::Change::Remove(site(1)) });
     let effects = bench.on(Input::Tick);
     let next = crate::record::abort::Then::Next;
-    assert!(matches!(&effects[..], [Effect::Append(Message::Abort(abort))] if abort.then == next), "{effects:?}");
+    assert!(effects.len() == 1 && abort(&effects).is_some_and(|abort| abort.then == next), "{effects:?}");
 }
 
 #[test]
@@ -377,7 +403,7 @@ fn a_gpu_is_not_free_because_its_container_is_idle() {
 }
 
 #[test]
-fn an_offer_names_at_least_three_sites_or_all_there_are_or_none() {
+fn an_offer_names_at_least_three_sites_or_all_that_are_heard() {
     let drain = Input::Operator(OperatorCommand::Drain(true));
     let named = |members: u8, heard: &[(u8, u64)]| {
         let mut bench = Bench::owning(members, &[1]);
@@ -389,7 +415,7 @@ fn an_offer_names_at_least_three_sites_or_all_there_are_or_none() {
     assert_eq!(named(6, &[(1, 3), (2, 1), (3, 10), (4, 10)]).len(), 3, "two are able, one more fills up");
     assert_eq!(named(6, &[(1, 3), (2, 1), (3, 2), (4, 0)]), [site(4), site(2), site(3), site(1)], "least loaded first");
     assert_eq!(named(3, &[(1, 3), (2, 1)]), [site(2), site(1)], "all there are");
-    assert_eq!(named(6, &[(1, 3), (2, 1)]), [], "too few for the ledger");
+    assert_eq!(named(6, &[(1, 3), (2, 1)]), [site(2), site(1)], "the others are listed as silent");
     assert_eq!(named(2, &[(1, 1), (7, 1)]), [site(1)], "no stranger");
 }
 
@@ -721,7 +747,7 @@ fn a_report_reaches_who_owns_a_container_of_its_client_by_now() {
     assert_eq!(told(&mut bench, 1), BTreeSet::from([site(1), site(2)]));
     bench.sees(Event::Retired { owner: site(1), container: id(5) });
     assert_eq!(told(&mut bench, 2), BTreeSet::from([site(2)]));
-    let known = std::mem::replace(&mut bench.site, Site::new(config(), 0)).containers;
+    let known = std::mem::replace(&mut bench.site, classic_site(ME)).containers;
     bench.site.recover(bench.now, members_of(4), known, vec![], &[]);
     assert_eq!(told(&mut bench, 3), BTreeSet::from([site(2)]), "after a restart, too");
 }
@@ -887,7 +913,7 @@ fn after_a_restart_only_promises_that_still_bind_are_settled() {
 
 #[test]
 fn a_site_that_does_not_know_the_ledger_neither_undoes_what_it_promised_nor_answers_what_was_long_ago() {
-    let mut bench = Bench { site: Site::new(config(), 0), now: START };
+    let mut bench = Bench { site: classic_site(ME), now: START };
     bench.loaded(1, &[]);
     bench.sees(Event::Registered { owner: site(1), register: register(7) });
     assert!(bench.opens(7, 1, foreign(7, 1, &[ME])).is_empty());
@@ -1011,7 +1037,7 @@ fn a_bid_that_is_committed_after_all_waits_until_an_earlier_handoff_of_the_conta
         assert_eq!(bench.sees(Event::Awarded { offer: offer_id(1), award: mine.clone() }), []);
         if restarts {
             let promises = [promise(1), JournalEntry::Closed { offer: offer_id(1) }, promise(2)];
-            let known = std::mem::replace(&mut bench.site, Site::new(config(), 0)).containers;
+            let known = std::mem::replace(&mut bench.site, classic_site(ME)).containers;
             let open = vec![open.clone()];
             let effects = bench.site.recover(bench.now, members_of(3), known, open, &promises);
             let is_discard = |task: &handoff::Task| task.offer == offer_id(2) && task.action == Action::Discard;
@@ -1048,7 +1074,7 @@ fn a_bid_from_before_a_restart_whose_offer_is_committed_after_it_is_kept() {
     let mut bench = foreign_bench(&[7], 2);
     let early = bid(&bench.overhears(7, 1, foreign(7, 2, &[ME]))).expect("it fits");
     let promises = [JournalEntry::Bid { offer: offer_id(7), container: id(7) }];
-    let mut again = Bench { site: Site::new(config(), 0), now: bench.now };
+    let mut again = Bench { site: classic_site(ME), now: bench.now };
     let known = foreign_known(7);
     let effects = again.site.recover(again.now, members_of(3), [(id(7), known)].into(), vec![], &promises);
     assert!(matches!(&effects[..], [Effect::Do(task)] if task.action == Action::Discard), "nobody knows the offer yet");
@@ -1070,7 +1096,7 @@ fn a_bid_that_is_committed_while_what_it_left_is_discarded_is_stood_by_afterward
     let promise = JournalEntry::Bid { offer: offer_id(7), container: id(7) };
     // `before` is the number of events that are committed before the discard ends.
     for before in 1..=3_usize {
-        let mut bench = Bench { site: Site::new(config(), 0), now: START };
+        let mut bench = Bench { site: classic_site(ME), now: START };
         bench.site.recover(START, members_of(3), BTreeMap::new(), vec![], core::slice::from_ref(&promise));
         bench.loaded(2, &[]);
         bench.opens(7, 1, body.clone());

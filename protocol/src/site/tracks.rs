@@ -15,7 +15,6 @@ use crate::report::Report;
 use crate::signed::{Signed, Verified};
 use crate::units::{Millis, Time};
 use crate::vehicle::{Attachment, Fix};
-use crate::version::TAGGED_RULES;
 
 /// The number of tracked clients beyond which only the clients of containers are added.
 const MAX_TRACKS: usize = 4_096;
@@ -131,7 +130,7 @@ impl Site {
         }
         track.located = Some((fix.body.sequence, now));
         track.trajectory.locate(fix.body);
-        let mut effects = self.relay(self.followers(&client), &DirectMessage::Fix(fix.into_signed()));
+        let mut effects = Self::relay(self.followers(&client), &DirectMessage::Fix(fix.into_signed()));
         effects.extend(self.steer_for(now, &client));
         effects
     }
@@ -144,12 +143,11 @@ impl Site {
         };
         attached.relayed = now;
         let message = DirectMessage::Attachment(attached.message.clone());
-        self.relay(self.followers(client), &message)
+        Self::relay(self.followers(client), &message)
     }
 
-    pub(super) fn relay(&self, sites: BTreeSet<SiteId>, message: &DirectMessage) -> Vec<Effect> {
-        let decodable = sites.into_iter().filter(|_| self.versions.ledger.rules >= TAGGED_RULES);
-        decodable.map(|to| Effect::Say { to, word: message.clone() }).collect()
+    pub(super) fn relay(sites: BTreeSet<SiteId>, message: &DirectMessage) -> Vec<Effect> {
+        sites.into_iter().map(|to| Effect::Say { to, word: message.clone() }).collect()
     }
 
     /// The other sites that need a client's messages: its containers' owners, and the predicted targets of its local containers.

@@ -1,6 +1,7 @@
 //! A site's view of versions and attributes: the rules in force, its peers' announcements, and the attributes of offers.
 //!
 //! Invariant: a site whose release [is too old](Software::is_too_old) gets no container from this one.
+//! Invariant: while the mesh [awaits its upgrade](awaits_upgrade), a site opens no offer and makes no bid. It finishes open handoffs.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -11,7 +12,6 @@ use crate::attributes::Attributes;
 use crate::bounded::Text;
 use crate::cluster::{ClusterNode, PodHome};
 use crate::container::{Kind, Mode};
-use crate::device::DEVICE_RULES;
 use crate::effect::Effect;
 use crate::event::Event;
 use crate::handoff::Open;
@@ -30,10 +30,10 @@ use crate::signed::Verified;
 use crate::units::Time;
 use crate::vehicle::{Coverage, Position};
 use crate::version::{
-    Announcement, Capabilities, FIRST_RULES, RestoreHost, SiteStatus, Software, TAGGED_RULES, check_handoff,
+    Announcement, Capabilities, OLDEST_RUN_RULES, awaits_upgrade, RestoreHost, SiteStatus, Software, check_handoff,
 };
 
-/// The ledger state that rules 2 adds and that a site's decisions depend on.
+/// The rules, parameters and attributes in the ledger that a site's decisions depend on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Extensions {
     /// The rules in force.
@@ -77,7 +77,7 @@ pub(super) type Urgent = (SiteStatus, [bool; 4]);
 impl Versions {
     pub(super) fn new(sequence: u64) -> Self {
         let ledger = Extensions {
-            rules: FIRST_RULES,
+            rules: OLDEST_RUN_RULES,
             parameters: Parameters::default(),
             containers: BTreeMap::new(),
             offers: BTreeMap::new(),
@@ -187,6 +187,10 @@ impl Site {
         self.adopt_strategy();
     }
 
+    pub(super) const fn awaits_upgrade(&self) -> bool {
+        awaits_upgrade(self.versions.ledger.rules)
+    }
+
     pub(super) fn adopt_strategy(&mut self) {
         self.placement.strategy = Strategy::of(self.versions.ledger.rules, &self.versions.ledger.parameters);
     }
@@ -224,7 +228,7 @@ impl Site {
     #[must_use]
     pub fn is_ready_for(&self, now: Time, site: &SiteId, rules: u16) -> bool {
         let software = self.announced(now, site).and_then(|attributes| attributes.get::<Software>());
-        software.map_or(FIRST_RULES, |software| software.newest_rules) >= rules
+        software.is_some_and(|software| software.newest_rules >= rules)
     }
 
     /// Whether a member has last announced a release that gets no containers.
@@ -335,11 +339,8 @@ impl Site {
         self.versions.own.as_ref().map(Capabilities::for_handoff).unwrap_or_default()
     }
 
-    /// Adds this site's versions and host, and further attributes, to an offer or bid, if the rules allow attributes.
+    /// Adds this site's versions and host, and further attributes, to an offer or bid.
     pub(super) fn tag(&self, message: Message, further: &Attributes) -> Message {
-        if self.versions.ledger.rules < TAGGED_RULES {
-            return message;
-        }
         message.with_attributes(self.with_node(self.handoff_attributes()).merged(further))
     }
 
@@ -371,9 +372,8 @@ impl Site {
             || self.lacks_devices(site, &offer.container, !offer.needs.is_for_files())
     }
 
-    /// Under earlier rules a site may announce none of its devices.
     fn lacks_devices(&self, site: &SiteId, container: &ContainerId, has_memory: bool) -> bool {
-        self.versions.ledger.rules >= DEVICE_RULES && self.way_to_peer(site, container, has_memory).is_none()
+        self.way_to_peer(site, container, has_memory).is_none()
     }
 
     fn rules_out(&self, now: Time, site: &SiteId, container: &ContainerId) -> bool {

@@ -18,7 +18,6 @@ use crate::handoff::direct::DirectMessage;
 use crate::policy::mobility::{self, FRESH};
 use crate::record::offer::{Offer, OfferReason};
 use crate::report::Report;
-use crate::version::VOUCHER_RULES;
 use crate::{ClientId, Signed, SiteId, Time, Verified};
 
 /// The full reports that may follow a stale voucher. A client that vouches sends at most five before the next one.
@@ -36,10 +35,6 @@ impl Tag for NextSite {
 }
 
 impl Site {
-    pub(super) fn is_voucher(&self, report: &Report) -> bool {
-        report.signals.is_empty() && self.versions.ledger.rules >= VOUCHER_RULES
-    }
-
     pub(super) fn vouched(&mut self, now: Time, voucher: Verified<Report>) -> Vec<Effect> {
         let client = voucher.author;
         let is_newer = self.vouchers.get(&client).is_none_or(|(known, _)| voucher.body.sequence > known.body.sequence);
@@ -64,7 +59,7 @@ impl Site {
     /// Precedes each relayed report too, for an owner that is new or was restarted.
     pub(super) fn relay_voucher(&self, client: &ClientId) -> Vec<Effect> {
         let voucher = self.vouchers.get(client).map(|(voucher, _)| DirectMessage::Report(voucher.clone()));
-        voucher.map(|voucher| self.relay(self.followers(client), &voucher)).unwrap_or_default()
+        voucher.map(|voucher| Self::relay(self.followers(client), &voucher)).unwrap_or_default()
     }
 
     /// The fresh report that an offer may embed. It is the client's voucher, if there is one.

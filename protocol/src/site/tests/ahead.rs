@@ -3,14 +3,12 @@
 use super::*;
 use crate::policy::mobility::{DISPLACED, TURNED};
 use crate::record::abort::{Abort, Then};
-use crate::record::amendment::MeshChange;
 use crate::vehicle::{Coverage, Position};
 
 /// The owner of container 1 in a mesh of four.
-fn owner(rules: u16, mobility: Mobility) -> Bench {
-    let mut bench = Bench::of(4);
+fn owner(mobility: Mobility) -> Bench {
+    let mut bench = Bench::of(4).under(NEWEST_RULES);
     bench.site = bench.site.with_mobility(mobility);
-    bench.sees(Event::Amended { change: MeshChange::Upgrade { rules } });
     bench.sees(Event::Registered { owner: site(ME), register: register(1) });
     bench.loaded(1, &[1]);
     bench
@@ -18,7 +16,7 @@ fn owner(rules: u16, mobility: Mobility) -> Bench {
 
 /// An owner whose attached client approaches site 1, and the offer that it has made.
 fn offering() -> (Bench, Offer) {
-    let mut bench = owner(2, Mobility::Predictive);
+    let mut bench = owner(Mobility::Predictive);
     bench.attaches(&client(), ME);
     let offer = offers(&bench.drives(12, approach))[0].clone();
     (bench, offer)
@@ -34,8 +32,8 @@ fn waiting() -> Bench {
 
 /// Site 1 as the winner of offer 7, prepared.
 fn winner() -> Bench {
-    let mut bench = Bench::at(1, members_of(4));
-    bench.sees(Event::Amended { change: MeshChange::Upgrade { rules: 2 } });
+    let mut bench = Bench::at(1, members_of(4)).under(NEWEST_RULES);
+    bench.site = bench.site.with_mobility(Mobility::Predictive);
     bench.loaded(1, &[]);
     bench.sells(7, &offering().1);
     assert_eq!(readies(&bench.on(prepared())), 1);
@@ -87,12 +85,6 @@ impl Bench {
     }
 }
 
-fn abort(effects: &[Effect]) -> Option<&Abort> {
-    effects
-        .iter()
-        .find_map(|effect| if let Effect::Append(Message::Abort(abort)) = effect { Some(abort) } else { None })
-}
-
 fn freezes(effects: &[Effect]) -> bool {
     effects.iter().any(|effect| matches!(effect, Effect::Journal(JournalEntry::Freeze { .. })))
 }
@@ -106,15 +98,13 @@ fn approached(effects: &[Effect]) -> Vec<Option<SiteId>> {
 }
 
 #[test]
-fn only_a_predictive_site_under_rules_2_offers_ahead_and_only_off_never_moves() {
+fn only_a_predictive_site_offers_ahead_and_only_off_never_moves() {
     use Mobility::{Off, Predictive, Reactive};
-    for (rules, mobility, ahead, reacts) in
-        [(2, Predictive, true, true), (1, Predictive, false, true), (2, Reactive, false, true), (2, Off, false, false)]
-    {
-        let effects = owner(rules, mobility).drives(12, approach);
-        assert_eq!(approached(&effects), Vec::from_iter(ahead.then_some(Some(site(1)))), "{rules} {mobility:?}");
-        let effects = owner(rules, mobility).later(30_000).reports(1, -100, -60);
-        assert_eq!(approached(&effects), Vec::from_iter(reacts.then_some(None)), "{rules} {mobility:?}");
+    for (mobility, ahead, reacts) in [(Predictive, true, true), (Reactive, false, true), (Off, false, false)] {
+        let effects = owner(mobility).drives(12, approach);
+        assert_eq!(approached(&effects), Vec::from_iter(ahead.then_some(Some(site(1)))), "{mobility:?}");
+        let effects = owner(mobility).later(30_000).reports(1, -100, -60);
+        assert_eq!(approached(&effects), Vec::from_iter(reacts.then_some(None)), "{mobility:?}");
     }
 }
 
@@ -122,7 +112,7 @@ fn only_a_predictive_site_under_rules_2_offers_ahead_and_only_off_never_moves() 
 fn a_course_predicts_where_signals_do_not() {
     let at = |metres: i32| Position { lat_e7: metres * 90, lon_e7: 0 };
     let coverage = |metres| Coverage { position: Some(at(metres)), ..Coverage::default() };
-    let mut bench = owner(2, Mobility::Predictive);
+    let mut bench = owner(Mobility::Predictive);
     bench.site = bench.site.with_coverage(coverage(0));
     let announcement = Announcement { sequence: 1, attributes: Attributes::default().with(&coverage(150)) };
     bench.on(Input::Announcement(Signed::sign(&MESH, &key(2), announcement).unwrap()));
@@ -148,7 +138,7 @@ fn the_source_freezes_when_its_client_attaches_and_ready_is_fresh() {
 
 #[test]
 fn a_client_that_never_attaches_arrives_by_the_margin() {
-    let mut bench = owner(2, Mobility::Predictive);
+    let mut bench = owner(Mobility::Predictive);
     let offer = offers(&bench.drives(12, approach))[0].clone();
     bench.sells(7, &offer);
     bench.drives(22, |step| approach(12 + step));
@@ -218,7 +208,7 @@ fn a_withdrawal_outlasts_the_commit_of_the_offer_and_its_award() {
 #[test]
 fn a_container_follows_an_attachment_after_a_damping_time_whatever_the_signal() {
     for (there, quiet) in [(-40, 1), (-50, 7)] {
-        let mut bench = owner(2, Mobility::Predictive);
+        let mut bench = owner(Mobility::Predictive);
         bench.attaches(&client(), 1);
         assert_eq!(approached(&bench.drives(quiet, |_| (-50, there))), []);
         let effects = bench.drives(1, |_| (-50, there));
@@ -229,7 +219,7 @@ fn a_container_follows_an_attachment_after_a_damping_time_whatever_the_signal() 
 
 #[test]
 fn a_client_that_flaps_at_an_edge_causes_no_offer() {
-    let mut bench = owner(2, Mobility::Predictive);
+    let mut bench = owner(Mobility::Predictive);
     for (turn, steps) in (0..20).zip([40, 6, 20, 40].into_iter().cycle()) {
         let mut effects = bench.attaches(&client(), turn % 2);
         effects.extend(bench.drives(steps, |step| (-100 + step % 3, -98 - step % 4)));
@@ -239,7 +229,7 @@ fn a_client_that_flaps_at_an_edge_causes_no_offer() {
 
 #[test]
 fn offers_to_a_site_that_declines_back_off() {
-    let mut bench = owner(2, Mobility::Predictive);
+    let mut bench = owner(Mobility::Predictive);
     bench.attaches(&client(), 1);
     let mut made = 0;
     for _ in 0..240 {
@@ -253,7 +243,7 @@ fn offers_to_a_site_that_declines_back_off() {
 
 #[test]
 fn a_container_goes_where_most_of_its_clients_are() {
-    let mut bench = owner(2, Mobility::Predictive);
+    let mut bench = owner(Mobility::Predictive);
     let keys = [50, 51, 52].map(key);
     let clients = List::first(keys.iter().map(|key| key.verifying_key().into()));
     bench
@@ -296,7 +286,7 @@ fn the_winner_renews_ready_a_few_times_as_the_client_nears_and_when_it_attaches(
 fn the_next_offer_follows_done_unless_the_container_was_sent_away() {
     let ahead = offering().1;
     for (why, expected) in [(ahead.why.clone(), vec![Some(site(1))]), (OfferReason::Drain, vec![])] {
-        let mut bench = owner(2, Mobility::Predictive);
+        let mut bench = owner(Mobility::Predictive);
         bench.sees(Event::Registered { owner: site(2), register: register(1) });
         bench.opens(7, 2, Offer { why, named: List::first([site(3)]), ..ahead.clone() });
         bench.sees(Event::Received {
@@ -323,13 +313,6 @@ fn a_restart_while_waiting_ends_the_offer_at_the_source_and_prepares_again_at_th
     assert_eq!(readies(&bench.on(prepared())), 1);
 }
 
-#[test]
-fn under_rules_1_no_attachment_is_relayed() {
-    let mut bench = Bench::of(3);
-    bench.sees(Event::Registered { owner: site(1), register: register(5) });
-    assert_eq!(bench.attaches(&client(), ME), []);
-}
-
 impl Bench {
     fn vouches(&mut self) -> Vec<Effect> {
         let voucher = Report { sequence: self.later(1).now.0, at: self.now, signals: List::default() };
@@ -349,21 +332,19 @@ fn signals_in(offer: &Offer) -> usize {
 
 #[test]
 fn no_offer_has_the_signals_of_a_client_that_vouches() {
-    for (rules, has_signals) in [(4, false), (3, true)] {
-        let mut ahead = owner(rules, Mobility::Predictive);
+        let mut ahead = owner(Mobility::Predictive);
         ahead.attaches(&client(), ME);
         ahead.vouches();
-        assert_eq!(signals_in(offers(&ahead.drives(12, approach))[0]) > 0, has_signals);
+        assert_eq!(signals_in(offers(&ahead.drives(12, approach))[0]), 0);
 
-        let mut reactive = owner(rules, Mobility::Reactive);
+        let mut reactive = owner(Mobility::Reactive);
         reactive.later(600_000).vouches();
-        assert_eq!(signals_in(offers(&reactive.drives(1, |_| (-110, -60)))[0]) > 0, has_signals);
-    }
+        assert_eq!(signals_in(offers(&reactive.drives(1, |_| (-110, -60)))[0]), 0);
 }
 
 #[test]
 fn full_reports_replace_a_stale_voucher_only_if_no_other_follows() {
-    let mut bench = owner(4, Mobility::Reactive);
+    let mut bench = owner(Mobility::Reactive);
     bench.vouches();
     assert!(offers(&bench.later(600_000).drives(10, |_| (-110, -60))).is_empty());
     assert!(!offers(&bench.drives(10, |_| (-110, -60))).is_empty());
@@ -371,7 +352,7 @@ fn full_reports_replace_a_stale_voucher_only_if_no_other_follows() {
 
 #[test]
 fn a_sleeper_follows_an_attachment_at_once_with_the_needs_of_its_checkpoint_and_no_prediction() {
-    let mut bench = owner(4, Mobility::Predictive);
+    let mut bench = owner(Mobility::Predictive);
     bench.sleeps(Bytes(1 << 20));
     bench.attaches(&client(), ME);
     bench.vouches();
@@ -383,7 +364,7 @@ fn a_sleeper_follows_an_attachment_at_once_with_the_needs_of_its_checkpoint_and_
 
 #[test]
 fn a_sleeper_without_room_to_wake_is_offered() {
-    let (mut bench, id) = (owner(4, Mobility::Off), register(1).container);
+    let (mut bench, id) = (owner(Mobility::Off), register(1).container);
     bench.sleeps(Bytes(1 << 20));
     assert_eq!(bench.site.room_to_wake(bench.now, &id, Bytes(0)), (true, true));
     assert_eq!(bench.site.room_to_wake(bench.now, &id, Bytes(1 << 50)), (false, false));

@@ -3,7 +3,6 @@
 use super::*;
 use crate::handoff::JournalEntry::{Closed, Renounce};
 use crate::record::abort::{NeverYielded, Then};
-use crate::record::amendment::MeshChange;
 
 const OFFER: OfferId = OfferId([7; 32]);
 const RENOUNCE: JournalEntry = Renounce { offer: OFFER, container: ContainerId([7; 16]) };
@@ -69,7 +68,7 @@ fn restart(bench: &mut Bench, open: Option<Open>, journal: &[JournalEntry]) -> V
 }
 
 fn asleep() -> Bench {
-    Bench { site: Site::new(config(), 0), now: START }
+    Bench { site: classic_site(ME), now: START }
 }
 
 #[test]
@@ -128,16 +127,24 @@ fn a_renunciation_outlasts_a_restart() {
 }
 
 #[test]
-fn only_an_abort_without_a_yield_says_so_and_only_under_rules_4() {
-    for (rules, steps, is_marked) in [(4, 2, true), (4, 4, false), (3, 2, false)] {
+fn only_an_abort_without_a_yield_says_so() {
+    for (steps, is_marked) in [(2, true), (4, false)] {
         let mut bench = source(steps);
-        bench.sees(Event::Amended { change: MeshChange::Upgrade { rules } });
         let effects = bench.later(3_600_000).on(Input::Tick);
         let marks = effects.iter().filter_map(|effect| match effect {
             Effect::Append(message) if message.name() == "abort" => Some(message.attributes().has::<NeverYielded>()),
             _ => None,
         });
-        assert_eq!(marks.collect::<Vec<_>>(), [is_marked], "rules {rules}, after {steps}");
+        assert_eq!(marks.collect::<Vec<_>>(), [is_marked], "after {steps}");
+    }
+}
+
+#[test]
+fn a_handoff_ends_with_a_record_that_any_rules_accept() {
+    for rules in crate::version::FIRST_RULES..=NEWEST_RULES {
+        let effects = source(2).under(rules).later(3_600_000).on(Input::Tick);
+        let is_refused = |effect: &Effect| matches!(effect, Effect::Append(record) if record.since_rules() > rules);
+        assert!(abort(&effects).is_some() && !effects.iter().any(is_refused), "rules {rules}: {effects:?}");
     }
 }
 

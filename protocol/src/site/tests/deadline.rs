@@ -4,10 +4,9 @@ use super::files::{DRAIN, RESTARTED, made, owner};
 use super::*;
 use crate::handoff::files::RestartOnDrain;
 use crate::record::abort::Then;
-use crate::version::FILE_RULES;
 
 fn with_deadline() -> Bench {
-    let mut bench = owner(FILE_RULES);
+    let mut bench = owner();
     bench.hears(1, 0);
     bench.site.schedule_drain(Some(DrainSchedule::new(bench.now, Millis(8_000))), false);
     bench
@@ -63,7 +62,7 @@ fn a_slow_move_gives_way_to_a_restart_if_the_container_allows_one() {
 
 #[test]
 fn nothing_is_offered_or_awaited_while_no_site_accepts_containers() {
-    let mut bench = owner(FILE_RULES);
+    let mut bench = owner();
     bench.site.schedule_drain(Some(DrainSchedule::new(bench.now, Millis(8_000))), true);
     assert_eq!(made(&bench.on(DRAIN)), None);
     assert!(!bench.site.may_yet_leave(bench.now, &id(1)));

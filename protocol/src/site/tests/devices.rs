@@ -24,7 +24,7 @@ fn user(device: usize, used: u16) -> DeviceUser {
 }
 
 fn mesh_of(sites: &[&[Device]], containers: &[(Attributes, DeviceUser)]) -> Mesh {
-    let mut mesh = Mesh::under(4, &[], &vec![edge(0); sites.len()]);
+    let mut mesh = Mesh::new(&[], &vec![edge(0); sites.len()]);
     mesh.gpus = (2, 1);
     containers.iter().for_each(|(attributes, _)| mesh.deploy_as(0, Kind::Stateful, attributes.clone()));
     for (at, devices) in sites.iter().enumerate() {

@@ -2,17 +2,13 @@
 
 use super::*;
 use crate::handoff::files::{FileMove, RestartOnDrain};
-use crate::record::amendment::MeshChange;
-use crate::version::FILE_RULES;
 
 pub(super) const DRAIN: Input = Input::Operator(OperatorCommand::Drain(true));
 pub(super) const RESTARTED: Option<FileMove> =
     Some(FileMove { is_stopped: false, may_restart: true, is_asleep: false });
 
-pub(super) fn owner(rules: u16) -> Bench {
-    let mut bench = Bench::owning(3, &[1]);
-    bench.sees(Event::Amended { change: MeshChange::Upgrade { rules } });
-    bench
+pub(super) fn owner() -> Bench {
+    Bench::owning(3, &[1]).under(NEWEST_RULES)
 }
 
 /// The offer among some effects, with its attribute.
@@ -25,10 +21,10 @@ pub(super) fn made(effects: &[Effect]) -> Option<(Offer, Option<FileMove>)> {
 }
 
 #[test]
-fn a_drain_offers_a_stopped_container_if_the_rules_allow_it_and_the_observation_is_current() {
+fn a_drain_offers_a_stopped_container_if_the_observation_is_current() {
     let stopped = Some(FileMove { is_stopped: true, may_restart: false, is_asleep: false });
-    for (rules, epoch, expected) in [(FILE_RULES, 1, Some(stopped)), (FILE_RULES, 0, None), (3, 1, None)] {
-        let mut bench = owner(rules);
+    for (epoch, expected) in [(1, Some(stopped)), (0, None)] {
+        let mut bench = owner();
         bench.site.set_load(Load::default());
         bench.on(Input::Observed(Observation::Stopped(id(1), Some(Epoch(epoch)))));
         assert_eq!(made(&bench.on(DRAIN)).map(|(_, files)| files), expected);
@@ -37,21 +33,20 @@ fn a_drain_offers_a_stopped_container_if_the_rules_allow_it_and_the_observation_
 
 #[test]
 fn a_requested_restart_holds_for_one_offer_and_needs_no_criu() {
-    let mut bench = owner(FILE_RULES);
+    let mut bench = owner();
     bench.site.config.platform.criu = 0;
     let restart = Input::Operator(OperatorCommand::Restart { container: id(1), prefer: None, is_only: false });
-    let (offer, files) = made(&bench.on(restart.clone())).unwrap();
+    let (offer, files) = made(&bench.on(restart)).unwrap();
     assert!(files == RESTARTED && offer.needs.is_for_files());
     bench.keeps(7, &offer, EndReason::NoBids);
     assert_eq!(made(&bench.on(Input::Operator(OperatorCommand::Migrate { container: id(1), prefer: None }))), None);
-    assert_eq!(made(&owner(3).on(restart)), None);
 }
 
 #[test]
 fn a_drain_restarts_only_a_container_that_allows_it_and_only_after_a_live_move_has_failed() {
     let allowing = Attributes::default().with(&RestartOnDrain);
     for (attributes, expected) in [(allowing, &[None, RESTARTED][..]), (Attributes::default(), &[None])] {
-        let mut bench = owner(FILE_RULES);
+        let mut bench = owner();
         bench.sees(Event::ContainerTagged { container: id(1), attributes });
         let mut effects = bench.on(DRAIN);
         for (n, expected) in (7..).zip(expected) {
@@ -67,7 +62,7 @@ fn a_drain_restarts_only_a_container_that_allows_it_and_only_after_a_live_move_h
 
 #[test]
 fn a_drain_restarts_a_sleeper_only_after_it_has_woken() {
-    let mut bench = owner(FILE_RULES);
+    let mut bench = owner();
     bench.sees(Event::ContainerTagged { container: id(1), attributes: Attributes::default().with(&RestartOnDrain) });
     bench.on(Input::Observed(Observation::Asleep(id(1), Some((Epoch(1), Bytes(1 << 20))))));
     let (offer, _) = made(&bench.on(DRAIN)).unwrap();

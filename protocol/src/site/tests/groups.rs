@@ -3,7 +3,6 @@
 use super::*;
 use crate::constraints::Constraints;
 use crate::group::GroupMember;
-use crate::record::amendment::MeshChange;
 use crate::record::revision::RevisionOutcome;
 
 fn tagged(member: u8, leader: u8, pinned: bool) -> Event {
@@ -20,8 +19,7 @@ fn offerable(Bench { site, now, .. }: &Bench) -> Vec<(u8, u64)> {
 
 #[test]
 fn only_the_present_leader_is_offered_with_the_sum_of_all_members() {
-    let mut bench = Bench::of(3);
-    bench.sees(Event::Amended { change: MeshChange::Upgrade { rules: 3 } });
+    let mut bench = Bench::of(3).under(NEWEST_RULES);
     for member in 7..10 {
         let profile = Profile { memory: Bytes(GIB), ..register(member).profile };
         bench.sees(tagged(member, 7, false));

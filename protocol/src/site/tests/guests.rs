@@ -22,7 +22,7 @@ fn of_guest() -> Attributes {
 
 /// The guest has three containers of a kind, each with one core and 1 MiB.
 fn mesh_with(budget: Option<Budget>, with_memory: bool, kind: Kind) -> Mesh {
-    let mut mesh = Mesh::under(5, &[], &[edge(0); 2]);
+    let mut mesh = Mesh::new(&[], &[edge(0); 2]);
     let identity = |of| SiteIdentity { operator: Some(operator(of)), labels: List::default() };
     mesh.sites[1].recover_identities([(site(0), identity(GUEST)), (site(1), identity(HOST))].into());
     let partners = vec![Agreement { operator: operator(GUEST), budget, may_run_ours: false, with_memory }];
@@ -74,7 +74,7 @@ fn a_site_without_a_mandate_takes_and_trusts_only_itself() {
     let of = |n| Attributes::default().with(&Home { site: site(n), mandate: None, tenant: None });
     for mandate in [Some(operator(GUEST)), None] {
         assert!(hosting.verifies(hosting.operator_of(site(0), mandate)));
-        let mut mesh = Mesh::under(5, &[], &[edge(0); 2]);
+        let mut mesh = Mesh::new(&[], &[edge(0); 2]);
         mesh.sites[1].set_hosting(hosting.clone());
         (0..3).for_each(|_| mesh.deploy_as(0, Kind::Stateless, if mandate.is_some() { of_guest() } else { of(0) }));
         assert!(mesh.sites[1].begin_start(id(7), &of(1), &register(7).profile).is_ok());

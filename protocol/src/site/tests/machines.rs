@@ -25,7 +25,7 @@ pub(super) fn traits(flags: &[&str]) -> MachineTraits {
 
 /// A site on this kernel that runs container 1, among four.
 pub(super) fn owner(kernel: (u16, u16), traits: MachineTraits, allows_one_way: bool) -> Bench {
-    let mut bench = Bench::owning(4, &[1]).capable(2);
+    let mut bench = Bench::owning(4, &[1]).capable().under(NEWEST_RULES);
     bench.site.config.platform.kernel = kernel;
     bench.site = bench.site.with_machine(traits, allows_one_way);
     bench.loaded(1, &[1]);
@@ -37,7 +37,7 @@ impl Bench {
     pub(super) fn hears_machine(&mut self, n: u8, kernel: (u16, u16), traits: Option<MachineTraits>) {
         self.later(1).hears_platform(n, 1, Platform { kernel, ..config().platform });
         let attributes =
-            capabilities(HOST, 1, 1).announced(SiteStatus { rules: 2, draining: false, engine_absent: false });
+            capabilities(HOST, 1, 1).announced(SiteStatus { rules: NEWEST_RULES, draining: false, engine_absent: false });
         let announcement =
             Announcement { sequence: self.now.0, attributes: traits.iter().fold(attributes, Attributes::with) };
         self.on(Input::Announcement(Signed::sign(&MESH, &key(n), announcement).unwrap()));

@@ -68,10 +68,6 @@ pub(super) struct Mesh {
 
 impl Mesh {
     pub fn new(parameters: &[(&str, &str)], specs: &[Spec]) -> Self {
-        Self::under(2, parameters, specs)
-    }
-
-    pub fn under(rules: u16, parameters: &[(&str, &str)], specs: &[Spec]) -> Self {
         let set = |(key, value): &(&str, &str)| Setting { key: Text::clipped(key), value: Some(Text::clipped(value)) };
         let parameters = Parameters::default().changed(&parameters.iter().map(set).collect::<Vec<_>>()).unwrap();
         let ids: Vec<SiteId> = (0..).zip(specs).map(|(n, _)| site(n)).collect();
@@ -80,13 +76,13 @@ impl Mesh {
             let platform = Platform { architecture: Text::clipped(spec.architecture), ..config().platform };
             let config =
                 Config { me: *me, network: Text::clipped(spec.network), platform, gpu_state: true, ..config() };
-            let software = Software { version: Text::default(), newest_rules: crate::version::NEWEST_RULES };
+            let software = Software { version: Text::default(), newest_rules: NEWEST_RULES };
             let host = RestoreHost { cgroup: 2, page_size: 4096, criu: 31_700 };
             let mut site = Site::new(config, 0)
                 .with_capabilities(Capabilities { software, streams: Streams::default(), host })
                 .with_placement(PlacementConfig { class: spec.class, ..PlacementConfig::default() });
             let (containers, offers) = Default::default();
-            site.recover_extensions(Extensions { rules, parameters: parameters.clone(), containers, offers });
+            site.recover_extensions(Extensions { rules: NEWEST_RULES, parameters: parameters.clone(), containers, offers });
             site.recover(START, members.clone(), BTreeMap::new(), vec![], &[]);
             site
         };
@@ -101,7 +97,7 @@ impl Mesh {
             most_open: 0,
             gpus: (0, 0),
             ids,
-            strategy: Strategy::of(rules, &parameters),
+            strategy: Strategy::of(NEWEST_RULES, &parameters),
             auctions: BTreeMap::new(),
             opened: 0,
             effects: VecDeque::new(),

@@ -6,9 +6,9 @@ use super::*;
 use crate::version::RestoreHost;
 
 /// The owner of container 7 in a mesh of 200, whose neighbours are sites 2 to 21. It knows site 1 by a summary.
-fn owner(rules: u16) -> Bench {
-    let mut bench = Bench::owning(200, &[7]);
-    bench.sees(Event::Amended { change: crate::record::amendment::MeshChange::Upgrade { rules } });
+fn owner(is_classic: bool) -> Bench {
+    let bench = Bench::owning(200, &[7]);
+    let mut bench = if is_classic { bench } else { bench.under(NEWEST_RULES) };
     bench.loaded(1, &[7]);
     bench.site.set_neighbours(bench.now, Some(&(2..=21).map(site).collect::<BTreeSet<_>>()));
     (1..=21).for_each(|n| bench.hears(n, 0));
@@ -19,12 +19,12 @@ fn owner(rules: u16) -> Bench {
 
 #[test]
 fn an_offer_for_a_client_names_the_far_site_that_the_client_hears_and_few_that_must_decline() {
-    for rules in [1, 3] {
+    for is_classic in [true, false] {
         // The sample of far sites changes with the time.
         for wait in 0..8 {
-            let effects = owner(rules).later(wait).reports(1, -110, -60);
+            let effects = owner(is_classic).later(wait).reports(1, -110, -60);
             let named = &offers(&effects)[0].named;
-            assert_eq!((named.first(), named.len()), (Some(&site(1)), 3), "rules {rules}");
+            assert_eq!((named.first(), named.len()), (Some(&site(1)), 3), "classic: {is_classic}");
         }
     }
 }

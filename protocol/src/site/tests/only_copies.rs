@@ -12,7 +12,7 @@ const UNTRUSTED: Caveats = Caveats { is_ephemeral: false, lacks_commands: true }
 
 /// Site 0 has a container. Only the sites in `aware` know of the caveats; the others bid in spite of them.
 fn mesh(caveats: Caveats, attributes: Attributes, loads: &[u32], aware: &[usize]) -> Mesh {
-    let mut mesh = Mesh::under(5, &[], &loads.iter().map(|load| edge(*load)).collect::<Vec<_>>());
+    let mut mesh = Mesh::new(&[], &loads.iter().map(|load| edge(*load)).collect::<Vec<_>>());
     aware.iter().for_each(|at| mesh.sites[*at].set_caveats([(site(1), caveats)].into(), Default::default()));
     mesh.deploy_as(0, Kind::Stateful, attributes);
     mesh.run(6);

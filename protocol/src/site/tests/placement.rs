@@ -45,11 +45,9 @@ fn eco_fills_the_most_used_site_first() {
 }
 
 #[test]
-fn rules_1_and_classic_ignore_classes_and_offer_one_container_at_a_time() {
-    for (rules, parameters) in [(1, ECO), (2, &[("policy", "classic")][..])] {
-        let mut mesh = Mesh::under(rules, parameters, &[edge(45), edge(38), far(35), CLOUD]);
-        assert_eq!((mesh.deploy(A, 3).run(120).targets(), mesh.most_open), (vec![B, D, D], 1));
-    }
+fn classic_ignores_classes_and_offers_one_container_at_a_time() {
+    let mut mesh = Mesh::new(&[("policy", "classic")], &[edge(45), edge(38), far(35), CLOUD]);
+    assert_eq!((mesh.deploy(A, 3).run(120).targets(), mesh.most_open), (vec![B, D, D], 1));
 }
 
 #[test]

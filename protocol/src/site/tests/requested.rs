@@ -3,7 +3,6 @@
 use super::mesh::{Mesh, edge};
 use super::*;
 use crate::record::abort::{Abort, Then};
-use crate::record::amendment::MeshChange;
 use crate::record::offer::PreferredOnly;
 
 fn award(sites: &[u8]) -> Award {
@@ -19,15 +18,13 @@ fn does(effects: &[Effect], is_wanted: fn(&Action) -> bool) -> bool {
 }
 
 fn ends_the_offer(effects: &[Effect]) -> bool {
-    matches!(effects, [Effect::Append(Message::Abort(Abort { then: Then::End, .. }))])
+    effects.len() == 1 && matches!(abort(effects), Some(Abort { then: Then::End, .. }))
 }
 
 /// This site's offer 7, which only site 2 may win.
 fn offering_to_site_2() -> Bench {
-    let mut bench = Bench::owning(4, &[1]);
+    let mut bench = Bench::owning(4, &[1]).under(NEWEST_RULES);
     bench.loaded(1, &[1]);
-    assert_eq!(bench.on(migrate_to(2)), [], "rules 1 cannot restrict an offer");
-    bench.sees(Event::Amended { change: MeshChange::Upgrade { rules: 2 } });
     let effects = bench.on(migrate_to(2));
     let [Effect::Append(message)] = &effects[..] else { panic!("{effects:?}") };
     assert!(message.attributes().has::<PreferredOnly>());
@@ -92,7 +89,8 @@ fn a_site_bids_for_an_operator_during_its_cleanup_and_prepares_after_it() {
 
         let back = Offer { why: OfferReason::Manual { prefer }, epoch, ..foreign(1, 1, &[ME]) };
         let effects = bench.opens(8, 1, back);
-        let [Effect::Append(Message::Bid(bid))] = effects[..] else { panic!("{effects:?}") };
+        let [Effect::Append(record)] = &effects[..] else { panic!("{effects:?}") };
+        let Message::Bid(bid) = *record.untagged() else { panic!("{record:?}") };
         assert_eq!(bench.reserved(), 1);
         assert_eq!(bench.sees(Event::BidPlaced { bidder: site(ME), bid }), []);
         let awarded = Event::Awarded { offer: offer_id(8), award: award(&[ME, 2]) };

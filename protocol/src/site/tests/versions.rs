@@ -6,9 +6,8 @@ use super::*;
 use crate::attributes::Attribute;
 use crate::handoff::Action;
 use crate::policy::facts::{Omission, Omissions};
-use crate::record::amendment::MeshChange;
 use crate::version::{
-    Capabilities, NEWEST_RULES, OLDEST_PEER_RULES, RestoreHost, SiteStatus, Software, StreamVersions, Streams,
+    Capabilities, FIRST_RULES, OLDEST_PEER_RULES, OLDEST_RUN_RULES, RestoreHost, SiteStatus, Software, StreamVersions, Streams,
 };
 
 pub(super) const HOST: RestoreHost = RestoreHost { cgroup: 2, page_size: 4096, criu: 31_700 };
@@ -20,33 +19,30 @@ pub(super) fn capabilities(host: RestoreHost, oldest: u16, newest: u16) -> Capab
 }
 
 impl Bench {
-    pub(super) fn capable(mut self, rules: u16) -> Self {
+    pub(super) fn capable(mut self) -> Self {
         self.site = self.site.with_capabilities(capabilities(HOST, 1, 1));
-        self.sees(Event::Amended { change: MeshChange::Upgrade { rules } });
         self.loaded(1, &[]);
         self
     }
 
     fn hears_announcement(&mut self, n: u8, capabilities: &Capabilities) {
-        let attributes = capabilities.announced(SiteStatus { rules: 1, draining: false, engine_absent: false });
+        let attributes = capabilities.announced(SiteStatus { rules: NEWEST_RULES, draining: false, engine_absent: false });
         let announcement = Announcement { sequence: self.now.0, attributes };
         self.on(Input::Announcement(Signed::sign(&MESH, &key(n), announcement).unwrap()));
     }
 }
 
 #[test]
-fn under_rules_2_an_offer_names_the_sites_that_are_heard_and_lists_the_silent_one() {
-    for (rules, expected) in [(1, vec![]), (2, vec![site(1), site(2)])] {
-        let mut bench = Bench::owning(4, &[1]).capable(rules);
-        bench.loaded(1, &[1]);
-        [1, 2].into_iter().for_each(|n| bench.hears(n, 1));
-        let effects = bench.on(Input::Operator(OperatorCommand::Drain(true)));
-        let mut named = offers(&effects)[0].named.to_vec();
-        named.sort_by_key(|named| *named != site(1));
-        assert_eq!(named, expected);
-        let omissions = appended(effects).attributes().get::<Omissions>().unwrap_or_default();
-        assert_eq!(omissions.of(&site(3)), (rules == 2).then_some(Omission::Silent));
-    }
+fn an_offer_names_the_sites_that_are_heard_and_lists_the_silent_one() {
+    let mut bench = Bench::owning(4, &[1]).capable().under(NEWEST_RULES);
+    bench.loaded(1, &[1]);
+    [1, 2].into_iter().for_each(|n| bench.hears(n, 1));
+    let effects = bench.on(Input::Operator(OperatorCommand::Drain(true)));
+    let mut named = offers(&effects)[0].named.to_vec();
+    named.sort_by_key(|named| *named != site(1));
+    assert_eq!(named, [site(1), site(2)]);
+    let omissions = appended(effects).attributes().get::<Omissions>().unwrap_or_default();
+    assert_eq!(omissions.of(&site(3)), Some(Omission::Silent));
 }
 
 pub(super) fn appended(effects: Vec<Effect>) -> Message {
@@ -69,7 +65,7 @@ fn a_target_declines_another_host_or_stream_version_by_announcement_or_by_the_of
         (capabilities(RestoreHost { page_size: 16_384, ..HOST }, 1, 1), Some("16 KiB")),
         (capabilities(HOST, 2, 3), Some("`pull` stream")),
     ] {
-        let (mut announced, mut tagged, mut early) = [1, 2, 2].map(|rules| Bench::of(3).capable(rules)).into();
+        let (mut announced, mut tagged, mut early) = [(); 3].map(|()| Bench::of(3).capable()).into();
         let (offer, body, attributes) = (offer_id(7), foreign(7, 1, &[ME]), source.for_handoff());
         announced.hears_announcement(1, &source);
         tagged.sees(Event::OfferTagged { offer, attributes: attributes.clone() });
@@ -86,7 +82,7 @@ fn a_target_declines_another_host_or_stream_version_by_announcement_or_by_the_of
 
 #[test]
 fn a_stateless_container_moves_between_cgroup_versions() {
-    let mut bench = Bench::of(3).capable(1);
+    let mut bench = Bench::of(3).capable();
     bench.hears_announcement(1, &capabilities(RestoreHost { cgroup: 1, ..HOST }, 1, 1));
     let profile = Profile { kind: Kind::Stateless, mode: Mode::Restart, ..register(7).profile };
     bench.sees(Event::Registered { owner: site(1), register: Register { profile, ..register(7) } });
@@ -99,7 +95,7 @@ fn an_unknown_attribute_is_declined_only_if_it_is_critical() {
         let attributes = Attributes::new(vec![Attribute { tag: 900, critical, value: List::default() }]).unwrap();
         let on_offer = Event::OfferTagged { offer: offer_id(7), attributes: attributes.clone() };
         for event in [on_offer, Event::ContainerTagged { container: id(7), attributes }] {
-            let mut bench = Bench::of(3).capable(2);
+            let mut bench = Bench::of(3).capable();
             bench.sees(event);
             let refusal = refusal(bench.opens(7, 1, foreign(7, 1, &[ME])));
             assert_eq!(refusal.is_some_and(|text| text.contains("attribute 900")), critical);
@@ -108,29 +104,46 @@ fn an_unknown_attribute_is_declined_only_if_it_is_critical() {
 }
 
 #[test]
-fn offers_and_bids_have_attributes_only_from_rules_2_on() {
-    for rules in [1, 2] {
-        let mut bench = Bench::owning(3, &[1]).capable(rules);
-        let offer = appended(bench.on(Input::Operator(OperatorCommand::Migrate { container: id(1), prefer: None })));
-        let bid = appended(bench.opens(7, 1, foreign(7, 1, &[ME])));
-        for record in [offer, bid] {
-            assert_eq!((record.since_rules(), record.attributes().get()), (rules, (rules == 2).then_some(HOST)));
-        }
+fn offers_and_bids_describe_their_host() {
+    let mut bench = Bench::owning(3, &[1]).capable();
+    let offer = appended(bench.on(Input::Operator(OperatorCommand::Migrate { container: id(1), prefer: None })));
+    let bid = appended(bench.opens(7, 1, foreign(7, 1, &[ME])));
+    assert_eq!([offer, bid].map(|record| record.attributes().get()), [Some(HOST); 2]);
+}
+
+#[test]
+fn a_site_neither_offers_nor_bids_until_the_upgrade() {
+    for rules in FIRST_RULES..OLDEST_RUN_RULES {
+        let mut bench = Bench::owning(3, &[1, 2, 3]).capable().under(rules);
+        [1, 2].into_iter().for_each(|n| bench.hears(n, 0));
+        let refusal = refusal(bench.opens(7, 1, foreign(7, 1, &[ME])));
+        assert!(refusal.is_some_and(|text| text.contains("`godwit upgrade`")), "rules {rules}");
+
+        let mut effects = bench.on(Input::Operator(OperatorCommand::Migrate { container: id(1), prefer: None }));
+        effects.extend(bench.reports(1, -100, -60));
+        effects.extend(bench.loaded(9, &[1, 2, 3]));
+        effects.extend(bench.later(3_000).loaded(9, &[1, 2, 3]));
+        effects.extend(bench.on(Input::Operator(OperatorCommand::Drain(true))));
+        assert_eq!(offered(&effects), [], "rules {rules}");
+
+        let mut effects = bench.sees(Event::Amended { change: MeshChange::Upgrade { rules: OLDEST_RUN_RULES } });
+        effects.extend(bench.on(Input::Tick));
+        assert_eq!(offered(&effects).len(), 1, "the drain begins at once");
     }
 }
 
 #[test]
 fn a_member_is_ready_for_new_rules_only_while_it_announces_them() {
-    let mut bench = Bench::of(3).capable(1);
+    let mut bench = Bench::of(3).capable();
     bench.hears_announcement(1, &capabilities(HOST, 1, 1));
-    let ready = |bench: &Bench| [ME, 1, 2].map(|n| bench.site.is_ready_for(bench.now, &site(n), 2));
+    let ready = |bench: &Bench| [ME, 1, 2].map(|n| bench.site.is_ready_for(bench.now, &site(n), NEWEST_RULES));
     assert_eq!(ready(&bench), [true, true, false]);
     assert_eq!(ready(bench.later(16_000)), [true, false, false]);
 }
 
 #[test]
 fn a_source_does_not_name_sites_that_cannot_restore_its_container() {
-    let mut bench = Bench::owning(6, &[1]).capable(1);
+    let mut bench = Bench::owning(6, &[1]).capable();
     for n in 1..6 {
         bench.hears(n, 1);
         bench.hears_announcement(n, &capabilities(RestoreHost { cgroup: if n == 2 { 1 } else { 2 }, ..HOST }, 1, 1));
@@ -145,7 +158,7 @@ fn a_site_of_a_release_before_0_4_0_is_neither_named_nor_served_and_its_offers_a
     for (newest_rules, takes_part) in [(OLDEST_PEER_RULES - 1, false), (OLDEST_PEER_RULES, true)] {
         let mut other = capabilities(HOST, 1, 1);
         other.software.newest_rules = newest_rules;
-        let mut source = Bench::owning(4, &[1]).capable(OLDEST_PEER_RULES);
+        let mut source = Bench::owning(4, &[1]).capable().under(OLDEST_PEER_RULES);
         source.loaded(1, &[1]);
         for (n, release) in [(1, &other), (2, &capabilities(HOST, 1, 1))] {
             source.hears(n, 1);
@@ -161,7 +174,7 @@ fn a_site_of_a_release_before_0_4_0_is_neither_named_nor_served_and_its_offers_a
             |effect: &Effect| matches!(effect, Effect::Do(task) if matches!(task.action, Action::Serve { .. }));
         assert_eq!(source.sees(Event::Awarded { offer: offer_id(7), award }).iter().any(is_serve), takes_part);
 
-        let mut bidder = Bench::of(3).capable(OLDEST_PEER_RULES);
+        let mut bidder = Bench::of(3).capable().under(OLDEST_PEER_RULES);
         bidder.hears_announcement(1, &other);
         let refusal = refusal(bidder.opens(7, 1, foreign(7, 1, &[ME])));
         assert_eq!(refusal.map(|text| text.contains("before 0.4.0")), (!takes_part).then_some(true));
@@ -170,7 +183,7 @@ fn a_site_of_a_release_before_0_4_0_is_neither_named_nor_served_and_its_offers_a
 
 #[test]
 fn a_site_knows_its_own_attributes_while_their_repetition_is_due() {
-    let mut bench = Bench::of(3).capable(1);
+    let mut bench = Bench::of(3).capable();
     bench.on(Input::Tick);
     let announced = bench.site.last_announced(&site(ME)).clone();
     assert_ne!(&announced, Attributes::NONE);
@@ -180,7 +193,7 @@ fn a_site_knows_its_own_attributes_while_their_repetition_is_due() {
 
 #[test]
 fn a_site_announces_its_transfer_limit_and_predicts_within_it() {
-    let [mut source, mut bidder] = [1, ME].map(|me| Bench::at(me, members_of(3)).capable(1));
+    let [mut source, mut bidder] = [1, ME].map(|me| Bench::at(me, members_of(3)).capable());
     source.site = source.site.with_transfer_limit(Some(Bytes(500_000)));
     source.on(Input::Tick);
     let announced = source.site.last_announced(&site(1)).get();
