@@ -15,9 +15,6 @@ use crate::id::ContainerId;
 use crate::policy::room::GpuUse;
 use crate::units::{Bytes, MilliCpu, PerMille};
 
-/// The rules from which every site knows these attributes.
-pub const DEVICE_RULES: u16 = 4;
-
 /// The kind of the devices that a container's number of GPUs counts.
 pub const GPU: &str = "nvidia.com/gpu";
 

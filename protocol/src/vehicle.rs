@@ -1,6 +1,6 @@
 //! A vehicle's signed messages about its attachment and position, and the coverage that a site announces for vehicles.
 //!
-//! These messages travel from site to site directly, never through the ledger. They need rules 2.
+//! These messages travel from site to site directly, never through the ledger.
 
 use serde::{Deserialize, Serialize};
 

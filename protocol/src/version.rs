@@ -47,9 +47,6 @@ pub const SEAT_RULES: u16 = 4;
 /// The rules from which the ledger has fleets.
 pub const FLEET_RULES: u16 = 4;
 
-/// The first rules under which an offer that follows a client holds none of its signals.
-pub const VOUCHER_RULES: u16 = 4;
-
 /// The first rules with actors, the heads of logs of actions, and identity providers.
 pub const USER_RULES: u16 = 4;
 

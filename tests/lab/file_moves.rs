@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use godwit_tests::application::{cases, import};
 use godwit_tests::events::Moment;
-use godwit_tests::genesis::{self, Settings};
+use godwit_tests::genesis::Settings;
 use godwit_tests::lab::OWN_DISKS;
 use godwit_tests::view::Offered;
 use godwit_tests::wait::LONG;
@@ -160,26 +160,6 @@ fn a_restart_takes_the_volumes_to_another_architecture_without_criu() -> Result<
     sites.says("! godwit migrate db", "--restart")?;
     sites.moves("db --restart --to s1")?;
     sites.shows("at db 'echo ${VARIANT-first}; wc -l </d/runs'", "first 7")
-}
-
-#[test]
-fn a_mesh_of_older_rules_refuses_moves_of_files_without_an_auction() -> Result<()> {
-    let lab = Lab::up(2, &[])?;
-    let mesh = Mesh { nodes: vec![Node::in_lab(&lab.site(1)), Node::in_lab(&lab.site(2))] };
-    genesis::found_with(&mesh.nodes, &[], &["--rules", "3"], &Settings::usual())?;
-    mesh.nodes.iter().try_for_each(Node::start)?;
-    mesh.until("the sites agree", LONG, |mesh| mesh.agree(&mesh.nodes))?;
-    let sites = Sites::of(mesh)?;
-    sites.says("run web --stateless; run db; run idle; godwit stop idle", "")?;
-    for command in
-        ["migrate idle", "migrate web --force", "check web", "migrate db --restart", "update db --on-drain restart"]
-    {
-        sites.says(&format!("! godwit {command}"), "godwit upgrade")?;
-    }
-    ensure!(sites.0.node(1).offers()?.is_empty());
-    sites.says("godwit drain --no-wait", "")?;
-    sites.shows("godwit offers", "cannot move its volume web")?;
-    sites.shows("shown idle; at web 'cat /d/runs'; shown web", "s1 stopped 3 up s1 running")
 }
 
 #[test]

@@ -6,7 +6,7 @@ use godwit_ledger::replica::LedgerMessage;
 use godwit_protocol::bounded::List;
 use godwit_protocol::{Message, Signed};
 use godwit_tests::genesis::{self, Settings};
-use godwit_tests::upgrade::{amend, refusal};
+use godwit_tests::upgrade::refusal;
 use godwit_tests::wait::LONG;
 use godwit_tests::{Mesh, Node, artifacts, large};
 use serde_json::Value;
@@ -25,21 +25,16 @@ fn refuses(node: &Node, arguments: &[&str], cause: &str) -> Result<()> {
 }
 
 #[test]
-fn clients_are_enrolled_once_after_the_upgrade_and_unenrolled_by_name() -> Result<()> {
+fn clients_are_enrolled_once_and_unenrolled_by_name() -> Result<()> {
     let dir = artifacts::scratch("clients")?;
     let nodes = (1..=2).map(|n| Node::here(&format!("n{n}"), &dir.join(n.to_string()))).collect::<Result<_>>()?;
     let mesh = Mesh { nodes };
-    genesis::found_with(&mesh.nodes, &[], &["--rules", "1"], &Settings::usual())?;
+    genesis::found_with(&mesh.nodes, &[], &[], &Settings::usual())?;
     mesh.nodes.iter().try_for_each(Node::start)?;
     mesh.until("the sites agree", LONG, |mesh| mesh.agree(&mesh.nodes))?;
     let (first, second) = (mesh.node(1), mesh.node(2));
     let (car, bus) = (new_client(first, "car.key")?, new_client(first, "bus.key")?);
     let enroll_car = ["client", "enroll", &car, "--name", "car-7"];
-    let commands: [&[&str]; 4] =
-        [&enroll_car, &["client", "list"], &["client", "unenroll", &car], &["update", "cam", "--client", &car]];
-    commands.iter().try_for_each(|arguments| refuses(first, arguments, "godwit upgrade"))?;
-
-    amend(&mesh, &mesh.nodes, &["upgrade", "--force"], &["upgrade", "--force"])?;
     let enrolled: Value = mesh.until("the car is enrolled", LONG, |_| first.ask(&enroll_car))?;
     ensure!(enrolled["client"] == car.as_str() && enrolled["name"] == "car-7", "{enrolled}");
     let again: Value =

@@ -109,13 +109,3 @@ fn an_ephemeral_site_gets_no_vote_is_removed_after_a_silence_and_can_join_again(
     refused(joined, "the site runs, but these checks fail")?;
     mesh.has_validators(3)
 }
-
-#[test]
-fn an_older_mesh_refuses_ephemeral_sites_and_names_the_upgrade() -> Result<()> {
-    let nodes = [node(&artifacts::scratch("ephemeral-rules")?, "n1")?];
-    godwit_tests::genesis::found_with(&nodes, &[], &["--rules", "4"], &Settings::usual())?;
-    let mut mesh = Mesh { nodes: Vec::new() };
-    mesh.add(nodes[0].clone())?;
-    invite(mesh.node(1), &["--uses", "2"])?;
-    refused(invite(mesh.node(1), &["--ephemeral"]), "godwit upgrade")
-}

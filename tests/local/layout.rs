@@ -71,6 +71,7 @@ const DAEMON: Layers = &[
         "drain_book",
         "waiting_revisions",
         "problem",
+        "gate",
         "advice",
         "spec",
         "stop_signals",

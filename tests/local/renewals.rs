@@ -49,7 +49,7 @@ fn a_vehicle_follows_changed_validators_in_pages_and_an_upgrade_names_the_one_th
     let dir = artifacts::scratch("renewals")?;
     let nodes = (1..=2).map(|n| Node::here(&format!("n{n}"), &dir.join(n.to_string()))).collect::<Result<_>>()?;
     let mesh = Mesh { nodes };
-    genesis::found_with(&mesh.nodes, &[], &["--rules", "4"], &Settings::usual())?;
+    genesis::found_with(&mesh.nodes, &[], &["--rules", "5"], &Settings::usual())?;
     let (first, second) = (mesh.node(1), mesh.node(2));
     let access = std::net::UdpSocket::bind("127.0.0.1:0")?.local_addr()?.to_string();
     first.run_with(Settings::usual().with("access_listen", "off").flags());

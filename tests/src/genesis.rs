@@ -97,6 +97,20 @@ pub fn found_with(nodes: &[Node], guests: &[String], options: &[&str], settings:
     found_from(nodes, &[&members, guests].concat(), options, settings)
 }
 
+/// Founds a mesh under any rules, also those that `godwit genesis create` does not offer.
+///
+/// # Errors
+/// When a site refuses.
+pub fn found_at(nodes: &[Node], rules: u16, settings: &Settings) -> Result<()> {
+    found_with(nodes, &[], &["--rules", "5"], settings)?;
+    for node in nodes {
+        let genesis = run(node.command("cat").arg(node.genesis()))?;
+        ensure!(genesis.contains("\nrules = 5\n"), "the genesis names no rules: {genesis}");
+        node.put(&node.genesis(), genesis.replace("\nrules = 5\n", &format!("\nrules = {rules}\n")).as_bytes())?;
+    }
+    Ok(())
+}
+
 /// Founds a mesh of these member lines, for nodes that have their keys.
 pub(crate) fn found_from(nodes: &[Node], members: &[String], options: &[&str], settings: &Settings) -> Result<()> {
     let first = nodes.first().context("no nodes")?;

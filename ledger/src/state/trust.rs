@@ -110,6 +110,12 @@ impl State {
         self.extensions.trust.void.contains(&VoidMandates { operator, site: None }.key())
     }
 
+    /// Whether the rules in force record the sites' operators and labels.
+    #[must_use]
+    pub const fn records_operators(&self) -> bool {
+        self.rules() >= CONSTRAINT_RULES
+    }
+
     /// Whether the rules in force protect an operator from the sites of others.
     pub(crate) const fn distrusts_strangers(&self) -> bool {
         self.rules() >= STRANGER_RULES

@@ -3,7 +3,7 @@
 use godwit_api::view::{Appended, MeshView, ProposedChange};
 use godwit_daemon::mesh_change;
 use godwit_project::client::ApiClient;
-use godwit_project::terminal::error::CliError;
+use godwit_project::terminal::error::{ApiError, CliError};
 use godwit_project::terminal::output::Out;
 use godwit_protocol::Signed;
 use godwit_protocol::attributes::Attributes;
@@ -20,13 +20,9 @@ pub async fn amend(
     delivery: Delivery,
     out: Out,
 ) -> Result<(), CliError> {
-    let (mesh, needed) = (view(api).await?, change.since_rules());
-    if mesh.rules < needed {
-        return Err(CliError::Input {
-            what: if matches!(change, MeshChange::Parameters(_)) { "mesh parameters" } else { "amendments" }.to_owned(),
-            reason: format!("they need rules {needed}, and the mesh follows rules {}", mesh.rules),
-            remedy: "run `godwit upgrade` first".to_owned(),
-        });
+    let mesh = view(api).await?;
+    if mesh.rules < change.since_rules() {
+        godwit_api::gate::check(mesh.rules).map_err(ApiError::Refused)?;
     }
     if delivery.is_sent(api).await? {
         return proposals::send(api, ProposedChange::Mesh(change), force, delivery, out).await;

@@ -30,17 +30,17 @@ pub enum DirectMessage {
         /// The attempt.
         attempt: u32,
     },
-    /// A client's attachment, sent to the sites of its containers. Needs rules 2.
+    /// A client's attachment, sent to the sites of its containers.
     Attachment(Signed<Attachment>),
-    /// A client's position, sent to the owners of its containers. Needs rules 2.
+    /// A client's position, sent to the owners of its containers.
     Fix(Signed<Fix>),
-    /// A message about leases and takeovers. Needs rules 2.
+    /// A message about leases and takeovers.
     Failover(crate::protection::FailoverMessage),
-    /// A site's capacity and announcement, for a neighbour in a large mesh. Needs rules 3.
+    /// A site's capacity and announcement, for a neighbour in a large mesh.
     News(Box<crate::neighbourhood::News>),
-    /// A signal in an early attempt. Needs rules 5.
+    /// A signal in an early attempt.
     Early(super::early::EarlyMessage),
     /// The target of an early attempt, to the source and to the sites of the container's clients: it has taken the container on
-    /// this `Yield`. Only routes follow it. Needs rules 5.
+    /// this `Yield`. Only routes follow it.
     Resumed(Signed<Yield>),
 }

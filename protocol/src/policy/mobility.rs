@@ -23,7 +23,7 @@ pub enum Mobility {
     /// Only after a report of a weak signal.
     #[default]
     Reactive,
-    /// Also ahead of time, and to the site that a client attaches to. Under rules 1 this is [`Mobility::Reactive`].
+    /// Also ahead of time, and to the site that a client attaches to.
     Predictive,
     /// Not at all.
     Off,

@@ -12,7 +12,7 @@ use crate::attributes::Attributes;
 use crate::availability::Outlook;
 use crate::bounded::Text;
 use crate::capacity::{Capacity, Platform};
-use crate::container::{Image, };
+use crate::container::Image;
 use crate::device::{BidDevices, HostDevices};
 use crate::handoff::Open;
 use crate::id::{ContainerId, ImageId, OfferId, SiteId};

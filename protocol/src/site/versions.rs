@@ -30,7 +30,7 @@ use crate::signed::Verified;
 use crate::units::Time;
 use crate::vehicle::{Coverage, Position};
 use crate::version::{
-    Announcement, Capabilities, OLDEST_RUN_RULES, awaits_upgrade, RestoreHost, SiteStatus, Software, check_handoff,
+    Announcement, Capabilities, OLDEST_RUN_RULES, RestoreHost, SiteStatus, Software, awaits_upgrade, check_handoff,
 };
 
 /// The rules, parameters and attributes in the ledger that a site's decisions depend on.

@@ -231,7 +231,7 @@ fn a_schedule_takes_its_backup_at_a_time_of_day() -> Result<()> {
 }
 
 #[test]
-fn a_small_and_older_mesh_runs_a_protected_containers_backup_and_refuses_a_calendar() -> Result<()> {
+fn a_small_mesh_without_an_operator_runs_a_protected_containers_backup() -> Result<()> {
     let (lab, settings) = (Lab::up(4, &[])?, Settings::default());
     let nodes = [1, 2, 3, 4].map(|number| Node::in_lab(&lab.site(number)));
     let (first, alone) = (&nodes[0], &nodes[3]);
@@ -246,7 +246,7 @@ fn a_small_and_older_mesh_runs_a_protected_containers_backup_and_refuses_a_calen
     first.site().shell("cd /srv; echo right horse >key; godwit checkpoint db saved --passphrase-file key")?;
 
     // This mesh has no operator, and both backups are constrained to their own.
-    found_with(&nodes[3..], &[], &["--rules", "4"], &settings)?;
+    found_with(&nodes[3..], &[], &[], &settings)?;
     let mut mesh = Mesh { nodes: Vec::new() };
     mesh.add(alone.clone())?;
     alone.put("/tmp/store", first.site().shell("tar -cC /srv disk key saved | base64")?.as_bytes())?;
@@ -256,6 +256,5 @@ fn a_small_and_older_mesh_runs_a_protected_containers_backup_and_refuses_a_calen
     ensure!(restored["notes"].to_string().contains("no standby yet"), "{restored}");
     inside(alone, "db", "true")?;
     ensure!(get(alone, "db/spec")?["options"]["host"]["backup"]["store"] == "copy");
-    godwit(alone, "restore /srv/saved --name twin --passphrase-file /srv/key")?;
-    refused(godwit(alone, "update db --backup-keep-monthly 12"), "godwit upgrade")
+    godwit(alone, "restore /srv/saved --name twin --passphrase-file /srv/key").map(drop)
 }

@@ -30,6 +30,7 @@ pub mod csv;
 pub mod docker;
 pub mod download;
 pub mod evidence;
+pub mod gate;
 mod guard;
 pub mod handles;
 pub mod lasting;

@@ -11,7 +11,7 @@ use godwit_containers::Protocol;
 use godwit_containers::network::internal::ServedPorts;
 use godwit_containers::network::zone::{Network, Networks, OperatorNetwork};
 use godwit_ledger::state::State;
-use godwit_options::{DEFAULT_NETWORK, NETWORK_RULES, project_network};
+use godwit_options::{DEFAULT_NETWORK, project_network};
 use godwit_protocol::Hash;
 use godwit_protocol::application::Naming;
 use godwit_protocol::attributes::{Attributes, Tag};
@@ -58,15 +58,11 @@ pub struct Attachment {
     aliases: Vec<String>,
 }
 
-/// Refuses named networks that a site of an earlier release would ignore, or about which projects would disagree.
+/// Refuses named networks about which projects would disagree.
 pub fn check(state: &State, deploy: &Deploy, home: Option<&Home>) -> Result<(), ApiProblem> {
     let wanted = &deploy.options.network.networks;
     if wanted.is_empty() {
         return Ok(());
-    }
-    if state.rules() < NETWORK_RULES {
-        let error = format!("named networks and more than four aliases need rules {NETWORK_RULES}");
-        return Err(ApiProblem::new(Kind::Conflict, error).remedy("run `godwit upgrade` first"));
     }
     let scope = zones::scope(state, &home.into_iter().fold(Attributes::default(), Attributes::with));
     for other in recorded(state, &[]).values().filter(|its| its.scope == scope && its.naming.project != deploy.project)

@@ -7,12 +7,11 @@ use godwit_protocol::attributes::Attributes;
 use godwit_protocol::constraints::Constraints;
 use godwit_protocol::operator::Home;
 use godwit_protocol::profile::Instance;
-use godwit_protocol::version::RECOVERY_RULES;
 
-/// Completes a new container's attributes. Below rules 3 some sites may not know the attribute, so none gets it.
+/// Completes a new container's attributes.
 pub fn with_network(state: &State, attributes: Attributes, shared: bool) -> Attributes {
     let home = attributes.get::<Home>().filter(|home| home.tenant.is_none());
-    if home.is_none() || state.rules() < RECOVERY_RULES {
+    if home.is_none() {
         return attributes;
     }
     let guest = attributes.has::<Instance>() && service_scope(state, &attributes) != State::name_scope(home.as_ref());
@@ -66,7 +65,7 @@ pub(super) mod tests {
 
     use super::*;
 
-    /// The attributes of a container that site `n` of this operator registers under rules 2.
+    /// The attributes of a container that site `n` of this operator has registered without a network.
     pub fn homed(state: &State, n: u8, operator: Option<u8>, tenant: Option<&str>) -> Attributes {
         let sign = |operator| Signed::sign(&state.mesh(), &key(operator), Mandate { site: site(n), commands: true });
         let mandate = operator.map(|operator| sign(operator).unwrap().into_signed());
@@ -123,7 +122,6 @@ pub(super) mod tests {
                 rows.iter().map(|(to, _)| if from.reaches(&zone(state, to)) { 'x' } else { '.' }).collect();
             assert_eq!((reached.as_str(), Zone::parse(&from.to_string())), (*expected, Some(from)));
         }
-        assert_eq!(with_network(&Mesh::founded_at(2).state, old(0, Some(20)), false), old(0, Some(20)));
     }
 
     #[test]

@@ -5,9 +5,6 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// The rules from which every site knows the option `directories`.
-pub const DIRECTORY_RULES: u16 = 5;
-
 /// A read-only directory that travels with its container.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]

@@ -15,9 +15,6 @@ pub const PROPAGATIONS: [&str; 6] = ["private", "rprivate", "shared", "rshared",
 /// The path at which Docker's clients look for its socket.
 pub const DOCKER_SOCKET: &str = "/var/run/docker.sock";
 
-/// The rules from which every site knows the option `docker_api`.
-pub const DOCKER_API_RULES: u16 = 5;
-
 /// A container's access to its host.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, default)]

@@ -10,9 +10,6 @@ use super::{NetworkOptions, is_name};
 /// The network of the containers that name none. It has the name of Docker's default network.
 pub const DEFAULT_NETWORK: &str = "bridge";
 
-/// The rules under which every site enforces named networks.
-pub const NETWORK_RULES: u16 = 4;
-
 /// The most bytes of a container's networks and their aliases in the ledger, which leaves room for its other attributes.
 const STORED_MAX: usize = 1280;
 

@@ -17,9 +17,6 @@ pub const ALL_SITES: &str = "all";
 /// The most entry sites that a container names. The ledger stores their names.
 pub const ENTRY_SITES_MAX: usize = 16;
 
-/// The rules from which every site knows the option `dns`.
-pub const DNS_RULES: u16 = 5;
-
 /// The most name servers of a container. The site asks them in turn, and a resolver waits for only a few.
 const SERVERS_MAX: usize = 8;
 

@@ -68,27 +68,18 @@ impl JobSchedule {
         cron.find_next_occurrence(&from, false).ok()?.timestamp().as_millisecond().try_into().ok().map(Time)
     }
 
-    /// Whether it has a step without a range, such as `0/15`.
-    pub fn has_open_step(&self) -> bool {
-        self.parse_with(false).is_err() && self.parts().is_ok()
-    }
-
     fn check(&self) -> Result<(), String> {
         self.parts()?;
         self.next_after(Time(0)).map(drop).ok_or_else(|| format!("the schedule `{}` names no day of any year", self.0))
     }
 
     fn parts(&self) -> Result<(Cron, TimeZone), String> {
-        self.parse_with(true)
-    }
-
-    fn parse_with(&self, allows_open_steps: bool) -> Result<(Cron, TimeZone), String> {
         if self.0.len() > TEXT_MAX || !self.0.bytes().all(|byte| byte == b' ' || byte.is_ascii_graphic()) {
             return Err(format!("a schedule has at most {TEXT_MAX} characters, all of them printable ASCII"));
         }
         // Without this rule, `30 2,14 * * *` would skip a run in spring and repeat one in autumn.
         let parser = CronParser::builder().year(Year::Disallowed).fixed_time_rule(FixedTimeRule::NoWildcard);
-        let parser = parser.sloppy_ranges(allows_open_steps).build();
+        let parser = parser.sloppy_ranges(true).build();
         let (front, last) = self.0.rsplit_once(' ').unwrap_or_default();
         let (expression, zone) = zone_named(last).map_or((&self.0[..], TimeZone::UTC), |zone| (front, zone));
         match parser.parse(expression) {
@@ -165,9 +156,6 @@ mod tests {
     #[test]
     fn a_step_may_begin_at_a_number() {
         assert_eq!(times("5/20 * * * *", "2027-01-01T00:10Z"), ["01-01T00:25", "01-01T00:45", "01-01T01:05"]);
-        for (text, is_open) in [("0/15 * * * *", true), ("0-59/15 */2 * * * Europe/Berlin", false)] {
-            assert_eq!(text.parse::<JobSchedule>().unwrap().has_open_step(), is_open, "{text}");
-        }
     }
 
     #[test]

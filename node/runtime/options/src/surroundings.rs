@@ -34,8 +34,7 @@ impl RunOptions {
         !self.network.disabled && !self.host.shares(HostNamespace::Network)
     }
 
-    /// Whether it has host access, network options, sysctls, added groups or a stop timeout. Neither a Pod nor a release
-    /// without rules 3 can have those.
+    /// Whether it has host access, network options, sysctls, added groups or a stop timeout. A Pod cannot have those.
     pub fn shapes_surroundings(&self) -> bool {
         let host = super::HostAccess { hooks: Default::default(), ..self.host.clone() };
         !(host.is_empty() && self.network.is_empty() && self.sysctls.is_empty() && self.group_add.is_empty())

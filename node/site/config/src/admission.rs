@@ -6,7 +6,6 @@ use std::ops::RangeInclusive;
 use godwit_api::view::DefaultLimitsView;
 use godwit_containers::admission::{FormerGrants, Grants, Policy, Privilege, Privileges, has_ceiling};
 use godwit_containers::network::lan::AddressRange;
-use godwit_protocol::version::RECOVERY_RULES;
 use godwit_protocol::{Bytes, MilliCpu};
 use toml::Value;
 
@@ -58,10 +57,10 @@ pub(super) fn former_grants(layers: &Layers) -> FormerGrants {
 }
 
 impl Config {
-    /// The settings for containers that name no limits, as they apply under these rules.
-    pub fn default_limits(&self, rules: u16) -> DefaultLimitsView {
+    /// The settings for containers that name no limits.
+    pub fn default_limits(&self) -> DefaultLimitsView {
         let (guest_cpu_m, guest_memory_bytes) = self.admission.guest_ceiling;
-        DefaultLimitsView { none: rules >= RECOVERY_RULES, guest_cpu_m, guest_memory_bytes }
+        DefaultLimitsView { none: true, guest_cpu_m, guest_memory_bytes }
     }
 }
 

@@ -11,7 +11,6 @@ use godwit_protocol::bounded::List;
 use godwit_protocol::constraints::{BadLabel, Constraints};
 use godwit_protocol::hosting::Agreement;
 use godwit_protocol::record::trust::KeyReplacement;
-use godwit_protocol::version::CONSTRAINT_RULES;
 use godwit_protocol::{OperatorId, SiteId};
 
 use super::context::SiteContext;
@@ -108,12 +107,6 @@ pub(super) fn attach(attributes: Attributes, constraints: &Constraints) -> Resul
 
 /// Replaces the names and prefixes in a request with the keys that they stand for at this site.
 pub(super) fn resolve(state: &State, own: &Credentials, wanted: &ConstraintsView) -> Result<Constraints, ApiProblem> {
-    let lists = [&wanted.sites, &wanted.operators, &wanted.require];
-    let is_constrained = wanted.pin == Some(true) || lists.into_iter().flatten().any(|text| text != "any");
-    if is_constrained && state.rules() < CONSTRAINT_RULES {
-        let problem = ApiProblem::new(Kind::Conflict, format!("constraints need rules {CONSTRAINT_RULES}"));
-        return Err(problem.remedy("run `godwit upgrade` first"));
-    }
     let requirement =
         |text: &str| text.parse().map_err(|bad: BadLabel| ApiProblem::new(Kind::Invalid, format!("`{text}`: {bad}")));
     Ok(Constraints {
@@ -190,7 +183,7 @@ mod tests {
 
     #[test]
     fn a_request_that_cannot_be_resolved_is_refused_and_never_means_any_member() {
-        let (mut mesh, prefix) = (Mesh::founded_at(3), testing::site(1).to_string()[..12].to_owned());
+        let (mut mesh, prefix) = (Mesh::new(), testing::site(1).to_string()[..12].to_owned());
         let sites = resolved(&mesh, json!({ "sites": ["site-0", prefix] })).unwrap().sites;
         assert_eq!(sites.to_vec(), [0, 1].map(testing::site));
         assert!(resolved(&mesh, json!({ "sites": ["any"], "pin": false })).unwrap().is_empty());
@@ -207,7 +200,6 @@ mod tests {
         ] {
             assert!(resolved(&mesh, wanted).unwrap_err().contains(error), "{error}");
         }
-        assert!(resolved(&Mesh::founded_at(2), json!({ "pin": true })).unwrap_err().contains("rules 3"));
     }
 
     #[test]

@@ -25,7 +25,6 @@ use godwit_protocol::hosting::Hosting;
 use godwit_protocol::operator::{Home, Mandate, Realm, TenantName};
 use godwit_protocol::record::trust::KeyReplacement;
 use godwit_protocol::sleep::Phase;
-use godwit_protocol::version::CONSTRAINT_RULES;
 use godwit_protocol::volume::VolumeId;
 use godwit_protocol::{ContainerId, Hash, OperatorId, Signed, SiteId, Time, Verified};
 pub(super) use guest_images::{GuestImages, OwedProof};
@@ -189,7 +188,7 @@ impl SiteContext {
 
     /// Whether a member is of this site's operator. This site knows its own mandate before the ledger does.
     pub fn shares_operator_with(&self, state: &State, site: &SiteId) -> bool {
-        match self.own_operator().filter(|_| state.rules() >= CONSTRAINT_RULES) {
+        match self.own_operator().filter(|_| state.records_operators()) {
             Some(own) => *site == self.me || state.operator_of(site) == Some(own),
             None => state.are_of_one_operator(&self.me, site),
         }
@@ -243,13 +242,13 @@ impl SiteContext {
         Admission { me: self.me, operator, sources, hosting, gate, inherited, state: state.clone() }
     }
 
-    /// This site's policy towards other operators. Below rules 3 the ledger names no site's operator, so none counts as another's.
+    /// This site's policy towards other operators. In a ledger that records no operators, no site counts as another's.
     pub fn hosting(&self, state: &State) -> Hosting {
         let (config, mut hosting) = (&self.config, Hosting::default());
         hosting.has_operators = state.has_operators();
-        let own = self.own_operator().filter(|_| state.rules() >= CONSTRAINT_RULES);
+        let own = self.own_operator().filter(|_| state.records_operators());
         hosting.operator = hosting.operator_of(self.me, own);
-        hosting.is_by_agreement = state.rules() >= CONSTRAINT_RULES;
+        hosting.is_by_agreement = state.records_operators();
         hosting.obeyed.clone_from(&config.operators);
         hosting.partners = own.map(|own| state.partners(own).to_vec()).unwrap_or_default();
         hosting.verification = config.verification;

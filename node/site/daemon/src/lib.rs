@@ -21,6 +21,7 @@ mod entry;
 mod failover;
 mod failures;
 mod fleets;
+mod gate;
 mod gossip;
 #[allow(clippy::disallowed_methods)] // The ledger's offer is the claim.
 mod handoff;

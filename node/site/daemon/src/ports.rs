@@ -100,7 +100,7 @@ fn may_be_entry(state: &State, home: &Home, member: &Member) -> bool {
         && (member.site == home.site || state.operator_of(&member.site).is_some_and(has_operator))
 }
 
-/// Sets or removes the attribute of a new or revised container. `attributes` have its home, except under rules 1.
+/// Sets or removes the attribute of a new or revised container. One without a home gets none.
 pub(super) fn attach(context: &SiteContext, attributes: Attributes, deploy: &Deploy) -> Result<Attributes, ApiProblem> {
     let (wanted, attributes) = (PublishedPorts::wanted_by(deploy), attributes.without::<PublishedPorts>());
     if wanted.ports.is_empty() || !attributes.has::<Home>() {

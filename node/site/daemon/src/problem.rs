@@ -6,7 +6,6 @@ use godwit_api::error::{ApiProblem, Code, Kind};
 use godwit_containers::ErrorKind;
 use godwit_ledger::state::State;
 use godwit_os::deadline::scaled;
-use godwit_protocol::version::TAGGED_RULES;
 use godwit_protocol::{ContainerId, Millis, Time};
 
 /// The deadline of a query to the engine. It is below the API's 10 s, so that the ledger's part of an answer still arrives.
@@ -41,8 +40,7 @@ pub fn unaware() -> ApiProblem {
 pub fn elsewhere(state: &State, container: &ContainerId) -> ApiProblem {
     let Some(known) = state.container(container) else { return unknown(container) };
     let owner = state.member(&known.owner).map_or_else(|| known.owner.short(), |member| member.name.to_string());
-    ApiProblem::new(Kind::Conflict, format!("the container is at {owner}"))
-        .remedy("run the command at that site; after `godwit upgrade`, commands reach other sites")
+    ApiProblem::new(Kind::Conflict, format!("the container is at {owner}")).remedy("run the command at that site")
 }
 
 pub fn unmeasured() -> ApiProblem {
@@ -86,28 +84,9 @@ pub async fn in_time<T: Send + 'static>(question: impl Future<Output = T> + Send
     tokio::time::timeout(scaled(ENGINE_WAIT), tokio::spawn(question)).await.ok()?.ok()
 }
 
-/// Fails in a mesh whose rules are too old for something.
-pub fn require_rules(state: &State, rules: u16, what: &str) -> Result<(), ApiProblem> {
-    if state.rules() >= rules {
-        return Ok(());
-    }
-    Err(ApiProblem::new(Kind::Conflict, format!("{what} needs rules {rules}")).remedy("run `godwit upgrade` first"))
-}
-
 pub fn unknown_profile(name: &str) -> ApiProblem {
     ApiProblem::new(Kind::NotFound, format!("there is no profile `{name}`"))
         .remedy("`godwit profile list` lists the profiles")
-}
-
-pub fn check_client_rules(state: &State) -> Result<(), ApiProblem> {
-    match state.rules() {
-        rules if rules < TAGGED_RULES => {
-            let text =
-                format!("enrolling and binding clients needs rules {TAGGED_RULES}, and the mesh follows rules {rules}");
-            Err(ApiProblem::new(Kind::Conflict, text).remedy("run `godwit upgrade` first"))
-        }
-        _ => Ok(()),
-    }
 }
 
 /// The time by which the last block is dated ahead of `now`, if no two correct clocks can explain that.

@@ -5,9 +5,7 @@ use godwit_ledger::refusal::VolumeObstacle;
 use godwit_ledger::state::State;
 use godwit_options::RunOptions;
 use godwit_protocol::SiteId;
-use godwit_protocol::application::MAX_NAMED_VOLUMES;
 use godwit_protocol::attributes::Attributes;
-use godwit_protocol::version::RECOVERY_RULES;
 pub use godwit_protocol::volume::names_in as of;
 use godwit_protocol::volume::{stored_bytes, with_names};
 
@@ -18,15 +16,8 @@ fn names(options: &RunOptions) -> Vec<String> {
     options.named_volumes.keys().cloned().collect()
 }
 
-/// Refuses mounts that a site of an earlier release could not make, while the mesh may have one.
-pub fn check(state: &State, options: &RunOptions) -> Result<(), ApiProblem> {
-    let is_new = !options.volume_mounts.is_empty() || options.named_volumes.len() > MAX_NAMED_VOLUMES;
-    if is_new && state.rules() < RECOVERY_RULES {
-        let error = format!(
-            "project paths, read-only or repeated mounts, and more than {MAX_NAMED_VOLUMES} volumes need rules {RECOVERY_RULES}"
-        );
-        return Err(ApiProblem::new(Kind::Conflict, error).remedy("run `godwit upgrade` first"));
-    }
+/// Refuses names that are too long for the ledger.
+pub fn check(options: &RunOptions) -> Result<(), ApiProblem> {
     if stored_bytes(&names(options)) > NAMES_MAX { Err(too_long()) } else { Ok(()) }
 }
 

@@ -20,7 +20,7 @@ use godwit_project::terminal::endpoint::Endpoint;
 use godwit_project::terminal::error::CliError;
 use godwit_protocol::SiteId;
 use godwit_protocol::seats::VALIDATORS;
-use godwit_protocol::version::SEAT_RULES;
+use godwit_protocol::version::awaits_upgrade;
 use libp2p::Multiaddr;
 use libp2p::multiaddr::Protocol;
 use tokio::process::Command;
@@ -74,7 +74,7 @@ async fn kept_validators(socket: &Path) -> Option<CheckResult> {
     api.get::<StatusView>(&["v1", "status"], &[]).await.ok()?.operator?;
     let mesh: MeshView = api.get(&["v1", "mesh"], &[]).await.ok()?;
     let is_set = mesh.parameters.iter().any(|parameter| parameter.key == VALIDATORS.key && parameter.set);
-    (mesh.rules >= SEAT_RULES && !is_set).then(|| CheckResult {
+    (!awaits_upgrade(mesh.rules) && !is_set).then(|| CheckResult {
         name: "parameter validators".to_owned(),
         verdict: Verdict::Warn,
         found: "by default, a validator that is lost keeps its seat".to_owned(),

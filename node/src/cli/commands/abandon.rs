@@ -4,12 +4,11 @@ use std::collections::BTreeSet;
 
 use clap::Args;
 use godwit_api::resolve::{Candidate, one};
-use godwit_api::view::{ContainerView, MeshView, SiteView};
+use godwit_api::view::{ContainerView, SiteView};
 use godwit_project::client::{ApiClient, volumes};
 use godwit_project::terminal::error::{ApiError, CliError};
 use godwit_project::terminal::output::Out;
 use godwit_protocol::record::amendment::MeshChange;
-use godwit_protocol::version::VOLUME_RULES;
 
 use crate::cli::amendments;
 use crate::cli::proposals::Delivery;
@@ -119,10 +118,6 @@ async fn leave_out_volume_users(
     }
     let names = Vec::from_iter(names).join(", ");
     if names.is_empty() {
-        return Ok(());
-    }
-    if api.get::<MeshView>(&["v1", "mesh"], &[]).await?.rules < VOLUME_RULES {
-        out.remark(&format!("warning: these start with empty volumes: {names}"));
         return Ok(());
     }
     out.remark(&format!(

@@ -10,7 +10,6 @@ use godwit_api::view::{
 };
 use godwit_options::{HostAccess, OnDrain, build};
 use godwit_project::client::containers::{self, all_gpus, pending_note, warn_if_too_large};
-use godwit_project::client::defaults::{CONTAINER_LIMITS, SiteDefaults};
 use godwit_project::client::{ApiClient, first_second, profiles, vehicles, volumes};
 use godwit_project::deployment::backup::ScheduleArgs;
 use godwit_project::deployment::constraints::ConstraintArgs;
@@ -244,7 +243,7 @@ pub async fn deploy(api: &ApiClient, args: DeployArgs, out: Out) -> Result<(), C
     let (volumes, may_copy, fleet, wait) = (args.volumes.clone(), args.copy_paths, args.fleet()?, args.wait);
     let clients = vehicles::resolve(api, &args.clients).await?;
     let refused = [(NO_PROTECTION, args.on_site_loss == Some(OnSiteLoss::Wait)), (NO_BACKUP, args.backup.is_off())];
-    let mut deploy = request(args, clients, profile.as_ref(), &SiteDefaults::of(api).await?)?;
+    let mut deploy = request(args, clients, profile.as_ref())?;
     let paths = add_mounts(&volumes, may_copy, &mut deploy, out)?;
     let mut list = VolumeList::default();
     if !deploy.options.named_volumes.is_empty() {
@@ -338,12 +337,7 @@ fn add_mounts(volumes: &[String], may_copy: bool, deploy: &mut Deploy, out: Out)
     Ok(list.paths)
 }
 
-fn request(
-    args: DeployArgs,
-    clients: Vec<ClientId>,
-    profile: Option<&ProfileView>,
-    defaults: &SiteDefaults,
-) -> Result<Deploy, CliError> {
+fn request(args: DeployArgs, clients: Vec<ClientId>, profile: Option<&ProfileView>) -> Result<Deploy, CliError> {
     let stateless = args.stateless || profile.is_some_and(|profile| profile.kind == Kind::Stateless);
     let mut devices = HostAccess::default();
     let gpus = args.add_devices(&mut devices)?;
@@ -366,8 +360,8 @@ fn request(
         name: args.name.as_deref().map(|name| plain(name, "--name")).transpose()?,
         profile: profile.map(|profile| Text::clipped(&profile.name)),
         reservation: build!(ReservationView { cpu_m: args.cpu_reservation, memory_bytes: args.memory_reservation }),
-        cpu_m: cpu.unwrap_or_else(|| defaults.limit(CONTAINER_LIMITS.0, args.cpu_reservation)),
-        memory_bytes: memory.unwrap_or_else(|| defaults.limit(CONTAINER_LIMITS.1, args.memory_reservation)),
+        cpu_m: cpu.unwrap_or_default(),
+        memory_bytes: memory.unwrap_or_default(),
         gpu: gpus
             .and_then(|gpus| if let Gpus::Count(count) = gpus { Some(count) } else { None })
             .or(args.gpu)

@@ -13,7 +13,7 @@ use godwit_project::terminal::output::Out;
 use godwit_project::terminal::output::table::{fields, moment};
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::record::membership::Role;
-use godwit_protocol::version::{FIRST_RULES, NEWEST_RULES};
+use godwit_protocol::version::{NEWEST_RULES, OLDEST_RUN_RULES};
 use godwit_protocol::{Address, Time};
 use serde::Serialize;
 
@@ -56,9 +56,9 @@ pub struct CreateArgs {
     /// The largest clock skew between validators, in milliseconds
     #[arg(long, value_name = "MS", default_value_t = DEFAULT_CLOCK_BOUND_MS, value_parser = clap::value_parser!(u64).range(1..=60_000))]
     pub clock_bound_ms: u64,
-    /// The rules version that the mesh begins at; lower it if sites of an older release are to join
+    /// The rules version that the mesh begins at; 5 lets sites of Godwit 0.4.0 join
     #[arg(long, value_name = "VERSION", default_value_t = NEWEST_RULES,
-        value_parser = clap::value_parser!(u16).range(i64::from(FIRST_RULES)..=i64::from(NEWEST_RULES)))]
+        value_parser = clap::value_parser!(u16).range(i64::from(OLDEST_RUN_RULES)..=i64::from(NEWEST_RULES)))]
     pub rules: u16,
     /// The file to write, as JSON if it ends in .json [default: standard output]
     #[arg(long, short, value_name = "FILE")]

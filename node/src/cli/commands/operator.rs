@@ -23,7 +23,7 @@ use godwit_project::terminal::output::table::short;
 use godwit_protocol::operator::Mandate;
 use godwit_protocol::record::membership::Role;
 use godwit_protocol::record::trust::{KeyReplacement, MAX_REPLACEMENTS, Revocation};
-use godwit_protocol::version::CONSTRAINT_RULES;
+use godwit_protocol::version::awaits_upgrade;
 use godwit_protocol::{OperatorId, Signable, Signature, Signed, SiteId, Verified};
 use reqwest::Method;
 use serde_json::json;
@@ -148,7 +148,7 @@ impl LocalSite {
     }
 
     async fn replace(&mut self, yes: bool, out: Out) -> Result<(), CliError> {
-        self.check_rules()?;
+        godwit_api::gate::check(self.status.rules).map_err(ApiError::Refused)?;
         let path = operator::key_path(&self.config.key);
         let next = key::next_of(&path);
         // An interrupted run has left its new key, and may have listed the old one as replaced.
@@ -199,7 +199,7 @@ impl LocalSite {
 
     async fn accept(&mut self, args: &AcceptArgs, out: Out) -> Result<(), CliError> {
         if !args.replaces.is_empty() {
-            self.check_rules()?;
+            godwit_api::gate::check(self.status.rules).map_err(ApiError::Refused)?;
         }
         if args.replaces.contains(&args.key) || self.credentials.has_replaced(args.key) {
             return Err(refused(
@@ -229,7 +229,6 @@ impl LocalSite {
     }
 
     async fn revoke(&self, name: &str, yes: bool, out: Out) -> Result<(), CliError> {
-        self.check_rules()?;
         let revocation = self.sign(Revocation { site: self.site_named(name)? })?;
         if revocation.body.site == self.status.site {
             return Err(refused(
@@ -313,7 +312,7 @@ impl LocalSite {
         let replaced: Vec<_> = self.credentials.replaced.iter().map(|one| one.old).collect();
         let is_declared =
             |site: &SiteView| site.local && site.operator == operator && site.replaced_operators == replaced;
-        let declares = status.rules >= CONSTRAINT_RULES && status.role.is_some_and(|role| role != Role::Observer);
+        let declares = !awaits_upgrade(status.rules) && status.role.is_some_and(|role| role != Role::Observer);
         Ok(status.operator == operator && (!declares || sites.iter().any(is_declared)))
     }
 
@@ -363,12 +362,5 @@ impl LocalSite {
         let sites: Vec<_> =
             self.sites.iter().map(|site| Candidate { id: site.site, name: site.name.clone() }).collect();
         name.parse().or_else(|_| one("site", name, &sites)).map_err(ApiError::Refused)
-    }
-
-    fn check_rules(&self) -> Result<(), CliError> {
-        if self.status.rules < CONSTRAINT_RULES {
-            return Err(refused(format!("the command needs rules {CONSTRAINT_RULES}"), "run `godwit upgrade` first"));
-        }
-        Ok(())
     }
 }

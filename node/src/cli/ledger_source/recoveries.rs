@@ -56,17 +56,17 @@ pub(in crate::cli) mod testing {
     use godwit_ledger::recover;
     use godwit_ledger::testing::{Mesh, key, register, site};
     use godwit_protocol::Message;
-    use godwit_protocol::version::SEAT_RULES;
+    use godwit_protocol::version::NEWEST_RULES;
 
     /// Block 1 registers a container. In block 2, site 0 goes on without the other three validators.
     pub fn recovered() -> (VersionedGenesis, Vec<Committed>) {
-        let mut mesh = Mesh::founded_at(SEAT_RULES);
+        let mut mesh = Mesh::founded_at(NEWEST_RULES);
         mesh.say(0, Message::Register(register(1)));
         let plan = recover::plan(&mesh.state, site(0), &[1, 2, 3].map(site).into()).unwrap();
         let tips = vec![recover::sign_tip(&mesh.state, &key(0), &plan)];
         let block = recover::build(&mesh.state, &key(0), mesh.now, (plan, Vec::new()), tips).unwrap();
         let signature = recover::sign(&mesh.state, &key(0), &block).unwrap();
         mesh.chain.push(recover::certify(block, vec![signature]).unwrap());
-        (VersionedGenesis { rules: SEAT_RULES, body: mesh.genesis }, mesh.chain)
+        (VersionedGenesis { rules: NEWEST_RULES, body: mesh.genesis }, mesh.chain)
     }
 }

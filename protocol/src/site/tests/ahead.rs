@@ -332,14 +332,14 @@ fn signals_in(offer: &Offer) -> usize {
 
 #[test]
 fn no_offer_has_the_signals_of_a_client_that_vouches() {
-        let mut ahead = owner(Mobility::Predictive);
-        ahead.attaches(&client(), ME);
-        ahead.vouches();
-        assert_eq!(signals_in(offers(&ahead.drives(12, approach))[0]), 0);
+    let mut ahead = owner(Mobility::Predictive);
+    ahead.attaches(&client(), ME);
+    ahead.vouches();
+    assert_eq!(signals_in(offers(&ahead.drives(12, approach))[0]), 0);
 
-        let mut reactive = owner(Mobility::Reactive);
-        reactive.later(600_000).vouches();
-        assert_eq!(signals_in(offers(&reactive.drives(1, |_| (-110, -60)))[0]), 0);
+    let mut reactive = owner(Mobility::Reactive);
+    reactive.later(600_000).vouches();
+    assert_eq!(signals_in(offers(&reactive.drives(1, |_| (-110, -60)))[0]), 0);
 }
 
 #[test]

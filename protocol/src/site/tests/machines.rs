@@ -36,8 +36,11 @@ impl Bench {
     /// Hears a site with this kernel.
     pub(super) fn hears_machine(&mut self, n: u8, kernel: (u16, u16), traits: Option<MachineTraits>) {
         self.later(1).hears_platform(n, 1, Platform { kernel, ..config().platform });
-        let attributes =
-            capabilities(HOST, 1, 1).announced(SiteStatus { rules: NEWEST_RULES, draining: false, engine_absent: false });
+        let attributes = capabilities(HOST, 1, 1).announced(SiteStatus {
+            rules: NEWEST_RULES,
+            draining: false,
+            engine_absent: false,
+        });
         let announcement =
             Announcement { sequence: self.now.0, attributes: traits.iter().fold(attributes, Attributes::with) };
         self.on(Input::Announcement(Signed::sign(&MESH, &key(n), announcement).unwrap()));

@@ -82,7 +82,12 @@ impl Mesh {
                 .with_capabilities(Capabilities { software, streams: Streams::default(), host })
                 .with_placement(PlacementConfig { class: spec.class, ..PlacementConfig::default() });
             let (containers, offers) = Default::default();
-            site.recover_extensions(Extensions { rules: NEWEST_RULES, parameters: parameters.clone(), containers, offers });
+            site.recover_extensions(Extensions {
+                rules: NEWEST_RULES,
+                parameters: parameters.clone(),
+                containers,
+                offers,
+            });
             site.recover(START, members.clone(), BTreeMap::new(), vec![], &[]);
             site
         };

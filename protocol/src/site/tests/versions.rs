@@ -7,7 +7,8 @@ use crate::attributes::Attribute;
 use crate::handoff::Action;
 use crate::policy::facts::{Omission, Omissions};
 use crate::version::{
-    Capabilities, FIRST_RULES, OLDEST_PEER_RULES, OLDEST_RUN_RULES, RestoreHost, SiteStatus, Software, StreamVersions, Streams,
+    Capabilities, FIRST_RULES, OLDEST_PEER_RULES, OLDEST_RUN_RULES, RestoreHost, SiteStatus, Software, StreamVersions,
+    Streams,
 };
 
 pub(super) const HOST: RestoreHost = RestoreHost { cgroup: 2, page_size: 4096, criu: 31_700 };
@@ -26,7 +27,8 @@ impl Bench {
     }
 
     fn hears_announcement(&mut self, n: u8, capabilities: &Capabilities) {
-        let attributes = capabilities.announced(SiteStatus { rules: NEWEST_RULES, draining: false, engine_absent: false });
+        let attributes =
+            capabilities.announced(SiteStatus { rules: NEWEST_RULES, draining: false, engine_absent: false });
         let announcement = Announcement { sequence: self.now.0, attributes };
         self.on(Input::Announcement(Signed::sign(&MESH, &key(n), announcement).unwrap()));
     }

@@ -197,10 +197,10 @@ pub enum ChangeOutcome {
 pub struct ComposeSupport {
     /// Whether `apply` refuses a key that it cannot honour. Always true.
     pub strict: bool,
-    /// Whether this site can define fleets: the mesh is upgraded, and the site commands for an operator.
+    /// Whether this site can define fleets: it commands for an operator.
     #[serde(default)]
     pub fleets: bool,
-    /// Whether the mesh's rules let a fleet carry read-only directories.
+    /// Whether a fleet can carry read-only directories. Always true.
     #[serde(default)]
     pub fleet_directories: bool,
     /// Whether this site hears no quorum.

@@ -38,7 +38,7 @@ impl From<ReservationView> for Reservation {
 /// A site's settings for containers that name no limits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct DefaultLimitsView {
-    /// Whether they are to be deployed with limits of 0, which the mesh's rules must allow.
+    /// Whether they are to be deployed with limits of 0. Always true.
     pub none: bool,
     /// The CPU limit of a guest's container that has none, in thousandths of a core.
     #[schema(value_type = u32)]

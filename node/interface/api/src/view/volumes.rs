@@ -91,8 +91,7 @@ impl VolumeView {
     /// The reason why an unreachable volume cannot be used, and the remedy.
     pub fn absence(&self) -> (String, String) {
         let Self { name, site_name, state, .. } = self;
-        let upgrade = if state.is_none() { ", after `godwit upgrade`" } else { "" };
-        let give_up = format!("go on without its data: `godwit volume give-up {name}`{upgrade}");
+        let give_up = format!("go on without its data: `godwit volume give-up {name}`");
         if *state == Some(VolumeState::Lost) {
             return (format!("it was lost with {site_name}"), format!("run `godwit backup restore`, or {give_up}"));
         }

@@ -3,7 +3,6 @@
 //! The submodules have the sequences of requests that several commands share.
 
 pub mod containers;
-pub mod defaults;
 pub mod first_second;
 pub mod fleets;
 pub mod images;

@@ -62,7 +62,7 @@ pub struct Service {
     pub pull_policy: PullPolicy,
     /// The platform of the image to pull, such as `linux/amd64`.
     pub platform: Option<String>,
-    /// Its ports under rules 2, where one without a host part has its own number there; none if that cannot work.
+    /// Its ports in the earlier form of the digest, where one without a host part has its own number there; none if that cannot work.
     pub fixed_ports: Option<List<Port, MAX_PORTS>>,
     /// Its aliases as the file has them: with repetitions, and without its host name.
     pub written_aliases: Vec<String>,

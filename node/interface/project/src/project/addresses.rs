@@ -5,7 +5,6 @@ use godwit_options::RunOptions;
 
 use super::Action;
 use super::plan::Step;
-use super::request::FORMAT;
 
 /// Has the first step ask for the address of its removed container, unless the file gives that to a service.
 pub(super) fn ask_for_former(steps: &mut [Step<'_>]) {
@@ -14,7 +13,7 @@ pub(super) fn ask_for_former(steps: &mut [Step<'_>]) {
     let address = Some(old.view.address.0);
     let is_given = steps.iter().any(|step| step.wanted.options.network.address == address);
     let options = &mut steps[0].wanted.options;
-    if !is_given && has_own(options) && options.labels.contains_key(FORMAT) {
+    if !is_given && has_own(options) {
         options.network.former_address = address;
     }
 }

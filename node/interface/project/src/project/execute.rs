@@ -234,11 +234,7 @@ async fn change_in_place(api: &ApiClient, step: &mut Step<'_>, flags: &ApplyFlag
         return Ok(());
     }
     if *restarts && !has_passed {
-        // Before rules 3 the site may be of a release without `restart`.
-        if wanted.options.labels.contains_key(super::request::FORMAT) {
-            return Ok(api.act(Method::POST, &["v1", "containers", &id, "restart"], &[]).await?);
-        }
-        api.act(Method::POST, &["v1", "containers", &id, "stop"], &[]).await?;
+        return Ok(api.act(Method::POST, &["v1", "containers", &id, "restart"], &[]).await?);
     }
     if step.starts_again() {
         api.act(Method::POST, &["v1", "containers", &id, "start"], &[]).await?;

@@ -83,8 +83,6 @@ impl Fleets {
             let old = present.iter().position(|one| one.name == service.container_name()).map(|at| present.remove(at));
             let packed = (old.is_some() || service.asks_for_fleet()).then(|| project.as_fleet(service)).transpose();
             let (obstacle, deploy) = (packed.as_ref().err().map(String::as_str), packed.clone().unwrap_or_default());
-            let has_directories = deploy.as_ref().is_some_and(|its| !its.options.host.directories.is_empty());
-            let is_supported = support.fleets && (support.fleet_directories || !has_directories);
             let old = old.map(|old| this.keep_or_end(old, service, obstacle, flags)).transpose()?.flatten();
             let is_its = |one: &ContainerView| is_replica_of(one, service, project);
             // Docker's volumes are copied only for single containers.
@@ -98,9 +96,7 @@ impl Fleets {
                 _ if old.is_some() => None,
                 _ if !service.asks_for_fleet() => Some("it has one replica".to_owned()),
                 Some(obstacle) => Some(format!("it {obstacle}")),
-                None if !is_supported => {
-                    Some("that needs `godwit upgrade`, and a site with an operator's commands".to_owned())
-                }
+                None if !support.fleets => Some("that needs a site with an operator's commands".to_owned()),
                 None if !flags.force_recreate && has_run => {
                     Some("it has containers or volumes already; `--force-recreate` makes it one".to_owned())
                 }

@@ -41,32 +41,16 @@ impl Plan<'_> {
         Ok(())
     }
 
-    /// The networks of each service in a mesh whose rules have none, and of each whose container keeps its settings of rules 2.
+    /// The networks of each service whose container is older than they are, and stays.
     pub(super) fn lost_networks(&self) -> Vec<KeyLoss> {
         let loss = |step: &Step<'_>| {
             let written = &step.service.deploy.options.network.networks;
-            let kept = step.old.as_ref().filter(|_| step.is_current());
-            let until = if *written == step.wanted.options.network.networks {
-                kept.filter(|old| *written != old.spec.options.network.networks).map(|_| "--force-recreate")?
-            } else {
-                "godwit upgrade"
-            };
+            step.old.as_ref().filter(|old| step.is_current() && *written != old.spec.options.network.networks)?;
             let lost =
-                format!("until `{until}` it is on the default network, reaches the outside, and has at most 4 aliases");
-            Some(KeyLoss::new(&format!("services.{}.networks", step.service.name), &lost))
+                "until `--force-recreate` it is on the default network, reaches the outside, and has at most 4 aliases";
+            Some(KeyLoss::new(&format!("services.{}.networks", step.service.name), lost))
         };
         self.steps.iter().filter_map(loss).collect()
-    }
-
-    /// The name servers of each service in a mesh whose rules have none.
-    pub(super) fn lost_name_servers(&self) -> Vec<KeyLoss> {
-        let is_lost = |step: &&Step<'_>| step.service.deploy.options.network.dns != step.wanted.options.network.dns;
-        let lost = "until `godwit upgrade` the name servers of the site's host answer in place of these";
-        self.steps
-            .iter()
-            .filter(is_lost)
-            .map(|step| KeyLoss::new(&format!("services.{}.dns", step.service.name), lost))
-            .collect()
     }
 
     /// The `platform` of each service whose site has another.

@@ -3,18 +3,18 @@
 use godwit_api::lasting::IMAGE;
 use godwit_api::view::{
     ChangeOutcome, ContainerState, ContainerView, Deploy, DockerContainerView, KeyLoss, ProjectChange, SiteView,
-    SpecView,
+    SpecView, StatusView,
 };
 use godwit_options::GroupOptions;
 use godwit_protocol::ImageId;
 use godwit_protocol::bounded::List;
+use godwit_protocol::version::RELEASE_5_RULES;
 
 use super::conflicts::{group_of, joins};
 use super::containers::{spec_of, tenants_containers};
 use super::fleets::{self, FleetStep, Fleets};
 use super::unreachable::{Skipped, suggest_flag};
 use super::{Action, ApplyFlags, from_docker, images, of_service, request};
-use crate::client::defaults::SiteDefaults;
 use crate::client::{ApiClient, vehicles, volumes};
 use crate::compose::{Condition, Project, REPLICA_OF, Service};
 use crate::deployment::text;
@@ -116,14 +116,9 @@ impl<'a> Plan<'a> {
         out: Out,
     ) -> Result<Self, CliError> {
         let mut plan = Self::survey(api, project, flags, out).await?;
-        let losses = [
-            project.losses.clone(),
-            plan.fleets.losses.clone(),
-            plan.lost_networks(),
-            plan.lost_name_servers(),
-            plan.lost_platforms(api).await?,
-        ]
-        .concat();
+        let losses =
+            [project.losses.clone(), plan.fleets.losses.clone(), plan.lost_networks(), plan.lost_platforms(api).await?]
+                .concat();
         plan.admit_losses(losses, project, flags)?;
         plan.add_deployments(api, out).await?;
         plan.find_docker_project(api, project, flags, out).await?;
@@ -173,9 +168,9 @@ impl<'a> Plan<'a> {
         let (tenant, all) = tenants_containers(api, flags.tenant.as_deref()).await?;
         let (mut own, strangers): (Vec<ContainerView>, _) =
             all.into_iter().partition(|one| one.project.as_ref() == Some(&project.name));
-        let (images, defaults) = (images::list(api).await, SiteDefaults::of(api).await?);
-        let forced = flags.force_recreate.then_some("`--force-recreate` is given");
-        let recreates_all = forced.or((!defaults.has_rules_3).then_some("a change in place needs `godwit upgrade`"));
+        let (images, status) = (images::list(api).await, api.get::<StatusView>(&["v1", "status"], &[]).await?);
+        godwit_api::gate::check(status.rules).map_err(ApiError::Refused)?;
+        let recreates_all = flags.force_recreate.then_some("`--force-recreate` is given");
         let present = own.clone();
         let composed = from_docker::containers(api, project, tenant.as_deref(), flags).await?;
         let fleets = Fleets::survey(api, project, tenant.as_deref(), &mut own, &composed, flags, out).await?;
@@ -223,7 +218,7 @@ impl<'a> Plan<'a> {
                 handover: super::jobs::Handover::new(flags.timeout),
                 is_built: false,
                 is_fresh: false,
-                has_site_of_release_5: defaults.is_release_5,
+                has_site_of_release_5: status.newest_rules >= Some(RELEASE_5_RULES),
                 fill: Fill::default(),
                 has_stale_tag: false,
                 from_docker: Vec::new(),
@@ -235,7 +230,7 @@ impl<'a> Plan<'a> {
                     .iter()
                     .flat_map(|other| &other.depends_on)
                     .any(|(name, _)| *name == service.container_name()),
-                starts_first: defaults.has_networks && fleets::starts_first(service),
+                starts_first: fleets::starts_first(service),
                 has_settings: false,
                 recreation_notes: Vec::new(),
             });
@@ -265,7 +260,7 @@ impl<'a> Plan<'a> {
         plan.keep_groups();
         for Step { service, wanted, old, has_settings, .. } in &mut plan.steps {
             let spec = old.as_ref().map(|old| &old.spec).filter(|_| !flags.force_recreate);
-            *has_settings = request::complete(api, service, wanted, spec, &defaults).await?;
+            *has_settings = request::complete(api, service, wanted, spec).await?;
             super::jobs::mark_one_shot(project, service, wanted);
         }
         plan.carry_lasting(api, &present, out).await?;

@@ -1,6 +1,6 @@
 //! Turns a service into its deployment, with the labels by which a later `apply` recognises it.
 //!
-//! Invariant: an upgrade of Godwit or of the rules alone recreates no container. Under rules 2 the digest is that of 0.1.0.
+//! Invariant: an upgrade of Godwit or of the rules alone recreates no container.
 
 use godwit_api::lasting::{DIGEST, IMAGE, NO_BACKUP, NO_PROTECTION, Source};
 use godwit_api::view::{ConstraintsView, Deploy, ReservationView, SpecView};
@@ -9,14 +9,16 @@ use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::{Bytes, MilliCpu};
 
 use super::plan::Deployed;
-use crate::client::defaults::{SERVICE_LIMITS, SiteDefaults};
 use crate::client::{ApiClient, containers, profiles};
 use crate::compose::{Condition, PullPolicy, Service};
 use crate::deployment::process;
 use crate::terminal::error::CliError;
 
-/// The label of the containers that were created under rules 3 or later.
-pub(super) const FORMAT: &str = "godwit.compose.format";
+/// The label of the containers whose digest has the present form. A stored container without it has the earlier form.
+const FORMAT: &str = "godwit.compose.format";
+
+/// The limits that the earlier form of the digest has for a service that names none.
+const EARLIER_LIMITS: (MilliCpu, Bytes) = (MilliCpu(500), Bytes(512 << 20));
 
 /// Completes a service's deployment. Returns whether its present container has these settings.
 pub(super) async fn complete(
@@ -24,55 +26,38 @@ pub(super) async fn complete(
     service: &Service,
     wanted: &mut Deploy,
     old: Option<&SpecView>,
-    defaults: &SiteDefaults,
 ) -> Result<bool, CliError> {
     let (cpu, memory) = limits_of(api, service, wanted).await?;
     let mut earlier = Deploy {
-        cpu_m: cpu.unwrap_or(SERVICE_LIMITS.0),
-        memory_bytes: memory.unwrap_or(SERVICE_LIMITS.1),
+        cpu_m: cpu.unwrap_or(EARLIER_LIMITS.0),
+        memory_bytes: memory.unwrap_or(EARLIER_LIMITS.1),
         reservation: ReservationView::default(),
         ..wanted.clone()
     };
     earlier.options.stop_timeout_s = None;
     earlier.options.network.networks.clear();
     earlier.options.network.dns.clear();
-    if !defaults.has_name_servers {
-        wanted.options.network.dns.clear();
-    }
-    if !defaults.has_networks {
-        wanted.options.network.networks.clear();
-    }
     if let Some(ports) = &service.fixed_ports {
         (earlier.ports, earlier.options.network.any_ports) = (ports.clone(), Vec::new());
     }
     let aliases = List::new(service.written_aliases.iter().map(|alias| Text::clipped(alias)).collect());
-    let earlier_digest = digest(Deploy { aliases: aliases.unwrap_or(wanted.aliases.clone()), ..earlier.clone() });
-    defaults.complete((cpu, memory), wanted);
+    let earlier_digest = digest(Deploy { aliases: aliases.unwrap_or(wanted.aliases.clone()), ..earlier });
+    (wanted.cpu_m, wanted.memory_bytes) = (cpu.unwrap_or_default(), memory.unwrap_or_default());
 
-    let mut present_digest = digest(wanted.clone());
+    let present_digest = digest(wanted.clone());
     let old_label = |label: &str| old?.options.labels.get(label);
     let is_earlier = old_label(FORMAT).is_none() && old_label(DIGEST) == Some(&earlier_digest);
     // The policy is not in the digest, since earlier releases ignored it. A ban that the file has lifted must still go.
     let has_stale_ban = old_label(NEVER_PULL).is_some() && service.pull_policy != PullPolicy::Never;
     let is_same = old_label(DIGEST) == Some(&present_digest) && !has_stale_ban;
-    if defaults.has_rules_3 {
-        if is_earlier && !is_same {
-            eprintln!(
-                "note: {} keeps its limits, host ports, names, name servers and stop timeout from before \
-                 `godwit upgrade` until it is recreated, as by `--force-recreate`",
-                service.container_name()
-            );
-        }
-        wanted.options.labels.insert(FORMAT.to_owned(), "2".to_owned());
-    } else {
-        if earlier.ports != wanted.ports {
-            eprintln!("note: until `godwit upgrade`, {} gets its ports' own numbers on the host instead", service.name);
-        }
-        if wanted.options.stop_timeout_s.is_some() {
-            eprintln!("note: until `godwit upgrade`, the `stop_grace_period` of {} is 10 s", service.name);
-        }
-        (*wanted, present_digest) = (earlier, earlier_digest);
+    if is_earlier && !is_same {
+        eprintln!(
+            "note: {} keeps its limits, host ports, names, name servers and stop timeout from before \
+             `godwit upgrade` until it is recreated, as by `--force-recreate`",
+            service.container_name()
+        );
     }
+    wanted.options.labels.insert(FORMAT.to_owned(), "2".to_owned());
     wanted.options.labels.insert(DIGEST.to_owned(), present_digest);
     wanted.options.labels.insert(IMAGE.to_owned(), wanted.image.to_string());
     // This label is not in the digest, so its change neither recreates a container nor gives a job a run.

@@ -62,7 +62,7 @@ pub(crate) use disk_use::ProjectLookup;
 pub use disk_use::{ContainerFiles, DiskOps, ProcessTable};
 pub use entry_ports::{EntryOps, PortRefusals};
 pub use evict::{EVICTED, evicted_volume, recently_evicted, set_aside_checkpoint};
-pub use file_move::{FilePlan, SleepPlan, volume_stays};
+pub use file_move::{FilePlan, SleepPlan};
 pub use freeze::SPACE as CHECKPOINT_SPACE;
 use godwit_checkpoint::criu::Criu;
 use godwit_checkpoint::inventory::Terms;

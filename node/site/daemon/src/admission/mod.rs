@@ -26,7 +26,6 @@ use godwit_protocol::bounded::Text;
 use godwit_protocol::device::DeviceNeeds;
 use godwit_protocol::hosting::{DefinedBy, Hosting};
 use godwit_protocol::operator::{Home, Mandate};
-use godwit_protocol::version::TAGGED_RULES;
 use godwit_protocol::{ContainerId, OperatorId, Signed, SiteId};
 pub(super) use inherited::Inherited;
 use serde::{Deserialize, Serialize};
@@ -143,11 +142,9 @@ impl Admission {
         wanted: &godwit_containers::Deploy,
     ) -> Result<(Admitted, Attributes), Refusal> {
         let request = self.request_for_new(way, deploy)?;
-        let (admitted, mut attributes) = (self.gate.admit(&request, wanted)?, Attributes::default());
-        if self.state.rules() >= TAGGED_RULES {
-            let privileges = self.gate.policy().demands(&wanted.options).privileges;
-            attributes = attributes.with(&AdmittedAs { asker: request.asker, privileges });
-        }
+        let admitted = self.gate.admit(&request, wanted)?;
+        let privileges = self.gate.policy().demands(&wanted.options).privileges;
+        let mut attributes = Attributes::default().with(&AdmittedAs { asker: request.asker, privileges });
         if let Way::Service(home, _) = way {
             let operator = home.mandate.as_ref().map(|mandate| mandate.author);
             attributes = attributes.with(&DefinedBy { site: home.site, operator });
@@ -337,8 +334,6 @@ impl Admission {
         let recorded = self.admitted_as(container);
         let home = self.state.home(container).filter(|home| self.is_own(home));
         let request = match (&home, recorded.map(|recorded| recorded.asker)) {
-            // Rules 1 know neither tenants nor homes.
-            (None, _) if self.state.rules() < TAGGED_RULES => Asker::Deployer.into(),
             (None, _) => Asker::OtherOperator.into(),
             (Some(Home { tenant: Some(_), .. }), _) => Asker::Tenant.into(),
             (Some(home), None | Some(Asker::Admin | Asker::Deployer)) if !self.is_commanded(container, home) => {

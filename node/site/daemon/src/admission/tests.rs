@@ -118,7 +118,7 @@ struct Case {
 }
 
 fn mesh() -> Mesh {
-    let mut mesh = Mesh::founded_at(TAGGED_RULES);
+    let mut mesh = Mesh::new();
     let admit =
         godwit_protocol::record::membership::Change::Put(godwit_ledger::testing::member(OBSERVER, Role::Observer));
     mesh.say(0, mesh.membership(0, admit, &[0, 1, 2]));
@@ -410,7 +410,7 @@ fn another_operators_service_gets_only_the_images_that_the_site_lends_and_an_obs
 
 #[test]
 fn entering_a_member_needs_the_privileges_of_its_whole_group() {
-    let mut mesh = Mesh::founded_at(godwit_protocol::version::GROUP_RULES);
+    let mut mesh = Mesh::new();
     let mut case = Case { state: mesh.state.clone(), ..Case::new((HERE, UserRole::Deployer, None), &json!({})) };
     let group = godwit_protocol::group::GroupMember { name: Text::clipped("web"), leader: container(1), network: None };
     for (n, asker, privilege) in [(1, Asker::Deployer, None), (2, Asker::Admin, Some(Privilege::Privileged))] {

@@ -20,7 +20,6 @@ use godwit_ledger::state::State;
 use godwit_options::clock::now;
 use godwit_protocol::attributes::Attributes;
 use godwit_protocol::protection::Protection;
-use godwit_protocol::version::TAGGED_RULES;
 use godwit_protocol::{Address, ContainerId, SiteId, Time};
 use tokio::sync::{mpsc, oneshot};
 use tracing::{info, warn};
@@ -34,7 +33,7 @@ use crate::backups::{Progress, blocking};
 use crate::commands::Commands;
 use crate::commands::execute::privileged;
 use crate::jobs::is_job;
-use crate::lifecycle::admission::{check_cut_off, check_rules};
+use crate::lifecycle::admission::{check_cut_off, check_options};
 use crate::lifecycle::{Lifecycle, Origin};
 use crate::loop_core::{Completion, LoopCore};
 use crate::problem::{engine, stopping};
@@ -252,7 +251,8 @@ impl Commands {
             self.admit_here(deploy, way.clone(), &[]).await?;
             let deploy = deploy.clone();
             let check = move |core: &mut LoopCore| {
-                check_rules(core, &deploy).and_then(|()| check_cut_off(core, &deploy, &way, Some(&home)).map_err(alone))
+                check_options(core, &deploy)
+                    .and_then(|()| check_cut_off(core, &deploy, &way, Some(&home)).map_err(alone))
             };
             self.event_loop.core(check).await??;
         }
@@ -383,10 +383,7 @@ impl Commands {
                 Ok(Deployed { engine_id: String::new(), image })
             })
         }));
-        let mut attributes = Attributes::default();
-        if self.context.ledger.borrow().rules() >= TAGGED_RULES {
-            attributes = member.provenance.iter().map(|its| &its.first).fold(guard, Attributes::with);
-        }
+        let attributes = member.provenance.iter().map(|its| &its.first).fold(guard, Attributes::with);
         task.deploy(member.deploy.clone(), Way::Deploy(by.clone()), origin, attributes).await?;
         created.await.map_err(|_| stopping())
     }

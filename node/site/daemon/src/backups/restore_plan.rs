@@ -6,7 +6,6 @@ use godwit_ledger::state::{Container, State};
 use godwit_protocol::application::Naming;
 use godwit_protocol::operator::Home;
 use godwit_protocol::protection::Protection;
-use godwit_protocol::version::TAGGED_RULES;
 use godwit_protocol::{ContainerId, SiteId};
 
 use crate::backups::Found;
@@ -35,9 +34,9 @@ pub(super) fn conflict(error: String, remedy: impl Into<String>) -> ApiProblem {
     ApiProblem::new(Kind::Conflict, error).remedy(remedy)
 }
 
-/// The container that has a name in the scope of a home. Under rules 1 no container gets a home, so all share one scope.
+/// The container that has a name in the scope of a home.
 fn named<'a>(state: &'a State, home: &Home, name: &str) -> Option<(&'a ContainerId, &'a Container)> {
-    let scope = State::name_scope((state.rules() >= TAGGED_RULES).then_some(home));
+    let scope = State::name_scope(Some(home));
     let mut namesakes = state.containers().filter(|(_, known)| known.register.name.as_str() == name);
     namesakes.find(|(id, _)| State::name_scope(state.home(id).as_ref()) == scope)
 }
@@ -136,8 +135,7 @@ impl Commands {
     /// Finds the container that has a member's name, and gives the member its address.
     fn succeed_namesake(&self, state: &State, Member { deploy, .. }: &mut Member) -> Option<(ContainerId, SiteId)> {
         let (id, known) = named(state, &self.context.home(deploy.tenant.clone()), deploy.name.as_ref()?.as_str())?;
-        let may_choose = state.rules() >= godwit_protocol::version::CONSTRAINT_RULES
-            && deploy.options.group.as_ref().is_none_or(|group| group.network.is_none());
+        let may_choose = deploy.options.group.as_ref().is_none_or(|group| group.network.is_none());
         deploy.options.network.former_address = may_choose.then_some(known.register.address.0);
         Some((*id, known.owner))
     }

@@ -52,10 +52,10 @@ fn paced(mut schedule: BackupSchedule, is_tenants: bool) -> BackupSchedule {
 }
 
 /// Whether the ledger shows that one of an operator's sites has registered a container without a home. It keeps no author, so the
-/// container must never have moved, or the mesh must have no other operator. Before rules 3 it shows no operators.
+/// container must never have moved, or the mesh must have no other operator.
 fn is_registered_by(state: &State, operator: OperatorId, container: &ContainerId) -> bool {
     let is_own = |site: &SiteId| state.operator_of(site) == Some(operator);
-    state.rules() < godwit_protocol::version::CONSTRAINT_RULES
+    !state.records_operators()
         || state.container(container).is_some_and(|known| known.epoch == Epoch(1) && is_own(&known.owner))
         || state.members().all(|member| is_own(&member.site))
 }

@@ -7,7 +7,6 @@ use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::view::{BackupStore, BackupStoreView, Deploy};
 use godwit_options::BackupSchedule;
 use godwit_options::clock::now;
-use godwit_protocol::version::CONSTRAINT_RULES;
 
 use super::Backups;
 use super::location::Location;
@@ -115,12 +114,7 @@ impl Backups {
         let state = self.context.ledger.borrow().clone();
         let (mut remarks, mut failures) = (Vec::new(), Vec::new());
         if peers.is_empty() && state.member_count() > 1 {
-            let why = if state.rules() < CONSTRAINT_RULES {
-                "until `godwit upgrade`"
-            } else {
-                "because no other commands for its operator"
-            };
-            remarks.push(format!("only this site has the store, {why}"));
+            remarks.push("only this site has the store, because no other commands for its operator".to_owned());
         }
         let probes: Vec<_> =
             peers.iter().take(PROBED_MAX).map(|site| self.tell(*site, news.clone(), Some(name.to_owned()))).collect();

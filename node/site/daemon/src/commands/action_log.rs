@@ -8,16 +8,14 @@ use godwit_api::acting;
 use godwit_api::download::Download;
 use godwit_api::error::ApiProblem;
 use godwit_api::users::PinnedHead;
-use godwit_ledger::state::State;
 use godwit_protocol::record::user::{LogHead, UserChange};
-use godwit_protocol::version::USER_RULES;
 use tokio::time::{Instant, sleep, sleep_until};
 use tracing::warn;
 
 use super::Commands;
 use crate::backups::blocking;
 use crate::keeper::{Next, Outcome, Retry, changes};
-use crate::problem::{require_rules, unsaved};
+use crate::problem::unsaved;
 
 /// The least time between two heads.
 const INTERVAL: Duration = Duration::from_secs(60);
@@ -32,13 +30,12 @@ impl Commands {
         // Each run has its own pause.
         let keeper =
             keeper.woken_by(entries).woken_by(changes(&self.context.ledger)).retrying(Retry::every(Duration::ZERO));
-        keeper.spawn(self, |this| Box::pin(this.commit_grown_log()));
+        keeper.after_upgrade(&self.context.ledger).spawn(self, |this| Box::pin(this.commit_grown_log()));
     }
 
     /// Appends a head one interval after the log has grown. An export meanwhile has the next turn.
     async fn commit_grown_log(&self) -> Outcome {
-        let may_append = |state: &State| state.rules() >= USER_RULES && state.is_eligible(&self.context.me);
-        if self.users.is_log_covered() || !may_append(&self.context.ledger.borrow()) {
+        if self.users.is_log_covered() || !self.context.ledger.borrow().is_eligible(&self.context.me) {
             return Ok(Next::Idle);
         }
         sleep(INTERVAL).await;
@@ -66,7 +63,6 @@ impl Commands {
 
     /// A site that cannot append the head exports its log all the same, and the file says so.
     pub async fn export_actions(self: Arc<Self>) -> Result<Download, ApiProblem> {
-        require_rules(&self.context.ledger.borrow(), USER_RULES, "an export of the log of actions")?;
         let mut next = self.next_head.lock().await;
         // The file then has the requests that end during the wait.
         if !self.users.is_log_covered() {

@@ -20,7 +20,7 @@ use tracing::info;
 
 use super::Commands;
 use super::clients::parse_labels;
-use crate::problem::{check_client_rules, stopping, unsaved};
+use crate::problem::{stopping, unsaved};
 
 /// The most clients of a mesh.
 const USES_MAX: u32 = 65_536;
@@ -97,7 +97,6 @@ impl Commands {
 
     pub async fn create_client_token(self: Arc<Self>, wanted: NewClientToken) -> Result<ClientTokenView, ApiProblem> {
         let (NewClientToken { uses, valid_ms, labels }, context) = (wanted, &self.context);
-        check_client_rules(&context.ledger.borrow())?;
         let labels = parse_labels(&labels)?.0.iter().map(ToString::to_string).collect();
         if !(1..=USES_MAX).contains(&uses) || !(1..=VALID_MAX.0).contains(&valid_ms) {
             return Err(ApiProblem::new(

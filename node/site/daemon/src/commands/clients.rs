@@ -21,7 +21,7 @@ use tokio::time::timeout;
 
 use super::Commands;
 use crate::loop_core::LoopCore;
-use crate::problem::{check_client_rules, unknown};
+use crate::problem::unknown;
 
 /// The change that a request needs, if any, and its answer once that is committed.
 type Plan<T> = Result<(Option<ClientRecord>, T), ApiProblem>;
@@ -78,7 +78,6 @@ impl Commands {
         plan: impl FnOnce(&LoopCore) -> Plan<T> + Send + 'static,
     ) -> Result<T, ApiProblem> {
         let submit = |core: &mut LoopCore| {
-            check_client_rules(core.ledger.state())?;
             core.check_awake()?;
             let (change, answer) = plan(core)?;
             let record = change.map(Message::Client);
@@ -126,8 +125,7 @@ fn plan_enroll(core: &LoopCore, client: ClientId, name: Text<63>, labels: Option
                 "this site cannot change the labels of a client that {} has enrolled",
                 core.history.site(&known.home)
             );
-            return Err(ApiProblem::new(Kind::Conflict, error)
-                .remedy("run the command at a site of its operator, after `godwit upgrade`"));
+            return Err(ApiProblem::new(Kind::Conflict, error).remedy("run the command at a site of its operator"));
         }
     }
     // The client follows this operator's consent to a recovery.

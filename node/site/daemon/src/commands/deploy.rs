@@ -30,7 +30,7 @@ use crate::constraints;
 use crate::context::OwedProof;
 use crate::disk::{Account, GuestDisk};
 use crate::failover::protection_for;
-use crate::lifecycle::admission::{admit_deploy, check_rules, check_site, check_spec};
+use crate::lifecycle::admission::{admit_deploy, check_options, check_site, check_spec};
 use crate::lifecycle::{Origin, group};
 use crate::loop_core::{Completion, LoopCore};
 use crate::problem::{engine, in_time, stopping, unknown};
@@ -89,7 +89,7 @@ impl Commands {
         let (site, request) = (self.first_site(&mut deploy).await, deploy.clone());
         let check = move |core: &mut LoopCore| {
             let site = protection_for(core, &request).and(site)?;
-            check_rules(core, &request).map(|()| site)
+            check_options(core, &request).map(|()| site)
         };
         let site = self.event_loop.core(check).await??;
         let must_be_public = caller.tenant.is_some() && self.must_be_public(deploy.image.as_str());

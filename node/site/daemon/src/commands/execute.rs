@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use godwit_api::acting;
 use godwit_api::error::{ApiProblem, Kind};
-use godwit_api::operation::{Local, Operation};
+use godwit_api::operation::{Local, Operation, Scope};
 use godwit_api::view::FileAction;
 use godwit_containers::admission::Refusal;
 use godwit_protocol::ContainerId;
@@ -13,6 +13,7 @@ use tokio::sync::mpsc;
 
 use super::{Commands, authority};
 use crate::admission::{Principal, Way};
+use crate::gate;
 use crate::images::StoredImages;
 use crate::lifecycle::{Destination, Loss};
 use crate::reads::Reception;
@@ -41,19 +42,19 @@ impl Commands {
         {
             return Ok(Frame::Moved);
         }
+        gate::check_operation(&self.context.ledger.borrow(), &execution.operation)?;
         if let Some(container) = execution.container.filter(|_| !only_reads(&execution.operation)) {
             self.give_way(container).await?;
         }
-        let followed = execution.container.filter(|_| !self.remote.is_never_forwarded(&execution.operation));
+        let followed = execution.container.filter(|_| execution.operation.scope().1 != Scope::Local);
         let (is_about_volumes, out) = (changes_volumes(&execution.operation), execution.out.clone());
         let mut last = self.execute(execution).await;
         if is_about_volumes {
             self.volumes.settle().await;
-            let state = self.context.ledger.borrow().clone();
             match &mut last {
-                Ok(Frame::Answer { height, .. }) => *height = state.height().0,
-                // A session ends without an answer, and a site of an earlier release expects none.
-                Ok(Frame::Exec(_)) if state.records_volumes() => drop(out.send(self.answer(Ok(()))?).await),
+                Ok(Frame::Answer { height, .. }) => *height = self.context.ledger.borrow().height().0,
+                // A session ends without an answer, which carries the height.
+                Ok(Frame::Exec(_)) => drop(out.send(self.answer(Ok(()))?).await),
                 _ => {}
             }
         }

@@ -10,12 +10,10 @@ use godwit_protocol::bounded::List;
 use godwit_protocol::constraints::{Constraints, MAX_OPERATORS};
 use godwit_protocol::hosting::{Agreements, MAX_PARTNERS};
 use godwit_protocol::record::trust::TrustChange;
-use godwit_protocol::version::HOSTING_RULES;
 use godwit_protocol::{OperatorId, Signed};
 
 use super::Commands;
 use crate::constraints::{self, side};
-use crate::problem::require_rules;
 
 impl Commands {
     pub async fn hosting(self: Arc<Self>) -> Result<HostingView, ApiProblem> {
@@ -39,7 +37,6 @@ impl Commands {
     pub async fn change_hosting(self: Arc<Self>, change: HostingChange) -> Result<HostingView, ApiProblem> {
         self.await_declaration().await;
         let (turn, state) = (self.binding.lock().await, self.context.ledger.borrow().clone());
-        require_rules(&state, HOSTING_RULES, "an agreement on hosting")?;
         let key = self.context.operator.key.as_ref().ok_or_else(|| {
             ApiProblem::new(Kind::Conflict, "only the operator key changes agreements, and this site lacks it")
                 .remedy("run the command at the site that has it, which is usually the one of `godwit up`")

@@ -55,7 +55,7 @@ impl Commands {
         caller: &Caller,
     ) -> Result<Option<SiteImages>, ApiProblem> {
         let is_own = self.volumes.is_operators(site, caller).await;
-        // Under rules 2 only the site itself can name its operator.
+        // Only the site itself can name an operator that it has not declared.
         let may_be_own = is_own || self.context.ledger.borrow().operator_of(&site).is_none();
         if may_be_own && site != self.context.me && !self.context.net.is_reachable(&site) {
             return Err(ApiProblem::new(Kind::Unavailable, "the site is not connected"));

@@ -8,7 +8,6 @@ use godwit_protocol::ContainerId;
 use godwit_protocol::bounded::List;
 use godwit_protocol::constraints::Constraints;
 use godwit_protocol::record::trust::TrustChange;
-use godwit_protocol::version::CONSTRAINT_RULES;
 
 use super::Commands;
 use crate::constraints::keep_to_operator;
@@ -23,12 +22,12 @@ impl Commands {
         }
         let keeper =
             self.context.keepers.define("inherited", "keep the containers from before the upgrade to their operator");
-        let keeper = keeper.woken_by(changes(&self.context.ledger));
+        let keeper = keeper.after_upgrade(&self.context.ledger).woken_by(changes(&self.context.ledger));
         keeper.spawn((self, left), |(this, left)| Box::pin(this.constrain_all(left)));
     }
 
     async fn constrain_all(&self, left: &mut Vec<ContainerId>) -> Outcome {
-        if left.is_empty() || self.context.ledger.borrow().rules() < CONSTRAINT_RULES {
+        if left.is_empty() {
             return Ok(Next::Idle);
         }
         let _turn = self.binding.lock().await;

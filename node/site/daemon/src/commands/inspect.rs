@@ -19,7 +19,6 @@ use godwit_protocol::container::Kind;
 use godwit_protocol::device::MoveWay;
 use godwit_protocol::hosting::DefinedBy;
 use godwit_protocol::site::Input;
-use godwit_protocol::version::FILE_RULES;
 use godwit_protocol::{ContainerId, Millis, Time};
 
 use super::Commands;
@@ -63,9 +62,7 @@ impl Commands {
             false => self.context.runtime.movability(container, inventory).await.map_err(engine)?,
         };
         let state = self.context.ledger.borrow().clone();
-        let restartable = obstacle.is_none()
-            && state.rules() >= FILE_RULES
-            && !state.container_attributes(&container).has::<PodHome>();
+        let restartable = obstacle.is_none() && !state.container_attributes(&container).has::<PodHome>();
         let way =
             if stopped { Ok(None) } else { self.event_loop.core(move |core| core.site.way_of(&container)).await? };
         if way == Ok(Some(MoveWay::Restart)) {

@@ -48,9 +48,6 @@ impl Commands {
     ) -> Result<mpsc::Receiver<LogItem>, ApiProblem> {
         let mut reader =
             Reader { remote: Arc::clone(&self.remote), container, caller, tail, follow, is_timed, after: None };
-        if self.remote.is_never_forwarded(&reader.operation()) {
-            return self.local_log(container, Logs { follow, tail }, is_timed).await;
-        }
         let (session, first) =
             self.remote.start(Target::Container(container), &reader.caller, reader.operation()).await?;
         if first != Frame::Started {

@@ -8,19 +8,16 @@ use godwit_api::view::OidcSettings;
 use godwit_ledger::state::State;
 use godwit_protocol::bounded::Text;
 use godwit_protocol::record::user::{MAX_PROVIDER, ProviderChoice, UserChange};
-use godwit_protocol::version::USER_RULES;
 use godwit_protocol::{Hash, Signed, encode};
 use tracing::warn;
 
 use super::Commands;
 use crate::keeper::{Next, changes};
-use crate::problem::require_rules;
 
 impl Commands {
     pub async fn choose_provider(self: Arc<Self>, settings: Option<OidcSettings>) -> Result<(), ApiProblem> {
         self.await_declaration().await;
         let state = self.context.ledger.borrow().clone();
-        require_rules(&state, USER_RULES, "an identity provider")?;
         let key = self.context.operator.key.as_ref().ok_or_else(|| {
             ApiProblem::new(
                 Kind::Conflict,

@@ -11,7 +11,6 @@ use godwit_options::clock::now;
 use godwit_os::deadline::scaled;
 use godwit_protocol::bounded::List;
 use godwit_protocol::record::trust::{Declaration, Revocation, TrustChange};
-use godwit_protocol::version::CONSTRAINT_RULES;
 use godwit_protocol::{ContainerId, RecordId, Signed, lan};
 use tokio::time::timeout;
 
@@ -62,7 +61,7 @@ impl Commands {
             replaced: List::first(context.operator.replaced.iter().copied()),
         };
         let differs = *state.declaration(&context.me).unwrap_or(&Declaration::default()) != declaration;
-        (differs && state.rules() >= CONSTRAINT_RULES && state.is_eligible(&context.me)).then_some(declaration)
+        (differs && state.records_operators() && state.is_eligible(&context.me)).then_some(declaration)
     }
 
     /// Waits a short time for the ledger to show this site's operator and labels. A site that is cut off from the other

@@ -7,11 +7,9 @@ use godwit_api::error::ApiProblem;
 use godwit_api::operation::{Operation, Target};
 use godwit_protocol::SiteId;
 use godwit_protocol::operator::TenantName;
-use godwit_protocol::version::VOLUME_RULES;
 
 use super::Commands;
 use crate::lifecycle::left_volumes::LeftVolumes;
-use crate::problem::require_rules;
 use crate::remote::wire::Frame;
 
 impl Commands {
@@ -28,7 +26,7 @@ impl Commands {
         left.forget(&name);
         // An observer or a suspended site cannot end its entry.
         let state = self.context.ledger.borrow().clone();
-        if state.records_volumes() && !state.is_eligible(&site) && state.is_eligible(&self.context.me) {
+        if !state.is_eligible(&site) && state.is_eligible(&self.context.me) {
             return Arc::clone(&self.volumes).give_up(tenant, site, name).await;
         }
         Ok(())
@@ -42,7 +40,6 @@ impl Commands {
         name: String,
         caller: Caller,
     ) -> Result<(), ApiProblem> {
-        require_rules(&self.context.ledger.borrow(), VOLUME_RULES, "moving a volume")?;
         let operation = Operation::MoveVolume(self.volumes.scope(tenant), name.clone(), to);
         let (mut session, mut frame) = self.remote.start(Target::Site(from), &caller, operation).await?;
         while let Frame::Progress { done, total } = frame {

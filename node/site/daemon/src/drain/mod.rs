@@ -23,7 +23,6 @@ use godwit_containers::network::{dependent, lan};
 use godwit_ledger::state::Auction;
 use godwit_options::clock::now;
 use godwit_protocol::site::{DrainSchedule, Input, OperatorCommand};
-use godwit_protocol::version::FILE_RULES;
 use godwit_protocol::{ContainerId, Millis, SiteId};
 use tracing::info;
 
@@ -32,7 +31,7 @@ use crate::context::SiteContext;
 use crate::drain_book::{Cause, Fallback, Plan};
 use crate::lifecycle::Lifecycle;
 use crate::loop_core::LoopCore;
-use crate::problem::{require_rules, stopping, unsaved};
+use crate::problem::{stopping, unsaved};
 
 /// The deadlines that a command may set, in milliseconds.
 const DEADLINES: RangeInclusive<u64> = 1_000..=86_400_000;
@@ -88,7 +87,7 @@ impl Lifecycle {
 
     async fn begin_drain(&self, plan: Plan) -> Result<Vec<ContainerId>, ApiProblem> {
         self.change_drain(move |core| {
-            require_rules(core.ledger.committed(), FILE_RULES, "a drain with a deadline")?;
+            crate::gate::check(core.ledger.committed())?;
             if plan.cause == Cause::Command {
                 remember(&core.context.config.data_dir, true).map_err(unsaved)?;
             }

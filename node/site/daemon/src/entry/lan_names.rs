@@ -93,7 +93,7 @@ impl LanDirectory {
             return state.container_at(&godwit_protocol::Address(self.context.balancing.addresses(&fleet.id).pop()?));
         }
         self.index.read(state, build, |index| index.get(name).copied()).or_else(|| {
-            // A container of rules 1 has no home, and belongs to its owner.
+            // A container without a home belongs to its owner.
             let is_named = |(id, known): &(&ContainerId, &Container)| {
                 state.home(id).is_none() && known.register.name.as_str().to_lowercase() == name
             };

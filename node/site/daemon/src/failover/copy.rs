@@ -266,7 +266,7 @@ impl Protector {
         }
     }
 
-    /// Whether an order's standby has no confirmed copy yet. Rules 2 confirms none, and there only the missing fence shows that.
+    /// Whether an order's standby has no confirmed copy yet. Where the ledger confirms no copies, only the missing fence shows that.
     fn is_first_copy(&self, order: CopyOrder, members: &[ContainerId]) -> bool {
         let holder = self.context.ledger.borrow().protector(&order.container);
         holder.is_none_or(|(site, _)| site != order.standby) || !self.is_fenced(order, members)

@@ -6,7 +6,6 @@ use godwit_ledger::refusal::Refusal;
 use godwit_protocol::application::AddedCapabilities;
 use godwit_protocol::container::{Kind as ContainerKind, Mode};
 use godwit_protocol::protection::Protection;
-use godwit_protocol::version::TAGGED_RULES;
 use godwit_protocol::{ContainerId, Millis};
 
 use super::Protector;
@@ -30,10 +29,6 @@ fn check_protection(
     added: AddedCapabilities,
 ) -> Result<(), ApiProblem> {
     let (state, Some(wanted)) = (core.ledger.state(), wanted) else { return Ok(()) };
-    if state.rules() < TAGGED_RULES {
-        let problem = ApiProblem::new(Kind::Conflict, format!("protection needs rules {TAGGED_RULES}"));
-        return Err(problem.remedy("run `godwit upgrade` first"));
-    }
     core.check_ledger("protection")?;
     state.check_protection(&wanted, kind, added).map_err(|refusal| {
         let (kind, remedy) = match refusal {

@@ -136,7 +136,7 @@ impl FailoverHost {
         });
     }
 
-    /// Brings a container up after an `abandon`, or after a takeover under rules 2. Neither has a recovery in the ledger.
+    /// Brings a container up after an `abandon`, or after a takeover for which the ledger opens no recovery.
     pub(super) fn activate(&self, core: &mut LoopCore, container: ContainerId, record: RecordId) {
         let (protector, arrivals) = (Arc::clone(&self.protector), core.arrivals(&container));
         let is_abandoned = core.ledger.state().was_abandoned(&container);

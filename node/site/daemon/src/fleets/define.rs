@@ -23,7 +23,6 @@ use godwit_protocol::constraints::Constraints;
 use godwit_protocol::container::Image;
 use godwit_protocol::fleet::{FleetSlot, OnFailure, Rule, Slot, Terms};
 use godwit_protocol::record::fleet::{Definition, FleetChange, Release, Target};
-use godwit_protocol::version::FLEET_RULES;
 use godwit_protocol::{FleetId, Hash, ImageId};
 
 use super::Commands;
@@ -86,10 +85,6 @@ impl Commands {
     ) -> Result<FleetChanged, ApiProblem> {
         self.await_declaration().await;
         let state = self.event_loop.core(|core| core.check_awake().map(|()| core.ledger.state().clone())).await??;
-        if state.rules() < FLEET_RULES {
-            return Err(ApiProblem::new(Kind::Conflict, format!("fleets need rules {FLEET_RULES}"))
-                .remedy("run `godwit upgrade` first"));
-        }
         let old = id.map(|id| self.fleet(&id)).transpose()?;
         if !old
             .as_ref()
@@ -469,7 +464,7 @@ impl Drafting {
         }
         let attributes = self.site.event_loop.core(move |core| {
             admission::check_spec(deploy.clone())?;
-            admission::check_rules(core, &deploy)?;
+            admission::check_options(core, &deploy)?;
             protection_for(core, &deploy)?;
             let admitted = core.context.admission().revised_as(&way, &deploy)?;
             let base =

@@ -11,12 +11,10 @@ use godwit_protocol::ImageId;
 use godwit_protocol::attributes::Attributes;
 use godwit_protocol::fleet::Slot;
 use godwit_protocol::record::fleet::FleetChange;
-use godwit_protocol::version::OWN_SLOT_RULES;
 
 use super::spec::FleetSpec;
 use super::{Commands, Setback};
 use crate::admission::Way;
-use crate::problem::require_rules;
 use crate::snapshot::vacancies::SlotVolumes;
 use crate::updates::attributes::refused;
 
@@ -81,8 +79,6 @@ impl Commands {
 
     /// Creates this site's own member as a pending change. A site that lacks the wanted revision takes the last one that it has.
     async fn fill_alone(self: &Arc<Self>, fleet: &Fleet, slot: &Slot, wanted: u32) -> Result<(), Setback> {
-        require_rules(&self.context.ledger.borrow(), OWN_SLOT_RULES, "creating a member without the ledger")
-            .map_err(Setback::of("the site is cut off, and creates a member alone only after `godwit upgrade`"))?;
         let attributes = self.slot_attributes(fleet, slot, wanted)?;
         if let Some(what) = self.event_loop.core(move |core| core.obstacle_to_member(&attributes)).await? {
             let problem = ApiProblem::new(Kind::Conflict, format!("{what} needs the ledger"));

@@ -62,7 +62,13 @@ impl Commands {
     /// Starts the keeper of this site's duties, and the keeper that removes what fleets have left.
     pub fn keep_fleets(self: Arc<Self>) {
         self.keep_replica_volumes();
-        let define = |name, purpose| self.context.keepers.define(name, purpose).woken_by(changes(&self.context.ledger));
+        let define = |name, purpose| {
+            self.context
+                .keepers
+                .define(name, purpose)
+                .after_upgrade(&self.context.ledger)
+                .woken_by(changes(&self.context.ledger))
+        };
         let keeper = define("fleets", "derive this site's duties for fleets").paced(PAUSE.0);
         let lanes = Lanes {
             tasks: keeper.tasks(),

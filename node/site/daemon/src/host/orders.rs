@@ -11,7 +11,7 @@ use godwit_protocol::handoff::files::FileMove;
 use godwit_protocol::handoff::{Action, Task};
 use godwit_protocol::record::offer::OfferReason;
 use godwit_protocol::returns::Returning;
-use godwit_protocol::version::{FILE_RULES, RELEASE_5_RULES, Software};
+use godwit_protocol::version::{RELEASE_5_RULES, Software};
 use godwit_protocol::{ContainerId, Millis, SiteId};
 
 use crate::handoff::{Arrival, Guard, Incoming, Order, Preparation, Step, image_transfer, terms};
@@ -97,7 +97,7 @@ fn changes_architecture(core: &LoopCore, task: &Task, target: &SiteId) -> bool {
 /// The plan of a move of files to this target; none for another handoff.
 fn file_plan(core: &LoopCore, task: &Task, target: &SiteId) -> Option<FilePlan> {
     let state = core.ledger.committed();
-    let files: FileMove = state.offer_attributes(&task.offer).filter(|_| state.rules() >= FILE_RULES)?.offer.get()?;
+    let files: FileMove = state.offer_attributes(&task.offer)?.offer.get()?;
     let drops_layer = files.may_restart && changes_architecture(core, task, target);
     let sleep =
         files.is_asleep.then_some(godwit_containers::containers::SleepPlan { keeps_memory: files.keeps_memory() });
@@ -112,7 +112,7 @@ fn file_plan(core: &LoopCore, task: &Task, target: &SiteId) -> Option<FilePlan> 
     })
 }
 
-/// The terms of an attempt, by the winner's bid. Under rules 1 a bid has no attributes, and its announcement counts.
+/// The terms of an attempt, by the winner's bid. For a bid without attributes its announcement counts.
 fn terms_with(core: &LoopCore, target: &SiteId, task: &Task) -> Terms {
     let state = core.ledger.committed();
     let mut bids = state.offer_attributes(&task.offer).into_iter().flat_map(|tagged| &tagged.bids);

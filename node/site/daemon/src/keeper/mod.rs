@@ -25,6 +25,7 @@ use futures::stream::{BoxStream, select_all};
 use futures::{FutureExt, Stream, StreamExt};
 use godwit_api::error::ApiProblem;
 use godwit_api::view::Problem;
+use godwit_ledger::state::State;
 use status::{Reports, Status};
 pub(super) use tasks::Tasks;
 use tokio::sync::{Notify, watch};
@@ -90,6 +91,7 @@ impl Keepers {
             events: Vec::new(),
             woken: Arc::default(),
             waits_for_rebuild: true,
+            waits_for_upgrade: None,
             delay: None,
             pace: Duration::ZERO,
             retry: Retry::up_to(Duration::from_secs(60)),
@@ -118,6 +120,7 @@ pub(super) struct Keeper {
     events: Vec<BoxStream<'static, ()>>,
     woken: Arc<Notify>,
     waits_for_rebuild: bool,
+    waits_for_upgrade: Option<watch::Receiver<State>>,
     delay: Option<Duration>,
     pace: Duration,
     retry: Retry,
@@ -143,6 +146,11 @@ impl Keeper {
     /// Runs the keeper while the ledger is rebuilt too. It must do no harm with a state of the past.
     pub fn also_during_rebuild(self) -> Self {
         Self { waits_for_rebuild: false, ..self }
+    }
+
+    /// Holds the first run back while the [gate](crate::gate) is shut.
+    pub fn after_upgrade(self, ledger: &watch::Receiver<State>) -> Self {
+        Self { waits_for_upgrade: Some(ledger.clone()), ..self }
     }
 
     /// Replaces the default back-off, which grows from a second to a minute.
@@ -173,9 +181,14 @@ impl Keeper {
     }
 
     async fn repeat<S>(self, mut state: S, run: Run<S>) {
-        let Self { site, mut status, woken, waits_for_rebuild, delay, pace, retry, .. } = self;
+        let Self { site, mut status, woken, waits_for_rebuild, waits_for_upgrade, delay, pace, retry, .. } = self;
         if waits_for_rebuild {
             drop(site.is_rebuilding.subscribe().wait_for(|is_rebuilding| !is_rebuilding).await);
+        }
+        if let Some(mut ledger) = waits_for_upgrade
+            && ledger.wait_for(|state| !crate::gate::is_shut(state)).await.is_err()
+        {
+            return;
         }
         if let Some(delay) = delay {
             status.series.timers.inc();

@@ -31,9 +31,6 @@ const RETRY_STEPS_MAX: u32 = 15;
 /// A removal waits this long for a Pod's end. The next one continues, with the grace period that the stand-in has by then.
 const TERMINATING: Duration = Duration::from_secs(3);
 
-/// From these rules on, every site reads a member's `scheduling`.
-const SCHEDULING_RULES: u16 = 4;
-
 /// The result of a task: after a removal, the Pod's last report.
 type Outcome = Result<Option<PodReport>, Failure>;
 
@@ -155,9 +152,7 @@ impl Controller {
                 .into());
         }
         let mut deploys = deployments(object, profiles.first()).map_err(invalid)?;
-        let travels = pod.is_some()
-            && scheduling != Scheduling::default()
-            && self.context.ledger.borrow().rules() >= SCHEDULING_RULES;
+        let travels = pod.is_some() && scheduling != Scheduling::default();
         for member in deploys.iter_mut().filter_map(|deploy| deploy.options.pod_member.as_mut()) {
             member.open_ports.clone_from(&open_ports);
             member.scheduling = travels.then(|| scheduling.clone());

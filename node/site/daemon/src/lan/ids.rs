@@ -15,7 +15,7 @@ use godwit_ledger::state::State;
 use godwit_os::deadline::scaled;
 use godwit_protocol::SiteId;
 use godwit_protocol::constraints::MAX_LABELS;
-use godwit_protocol::lan::{LAN_LABEL, LAN_RULES, LanId};
+use godwit_protocol::lan::{LAN_LABEL, LanId};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::roll_call;
@@ -56,7 +56,11 @@ pub(crate) fn keep_ids(context: &Arc<SiteContext>) {
     let ids =
         Ids { context: Arc::clone(context), segments: Vec::new(), called: None, witnesses: BTreeSet::new(), confirmed };
     let keeper = context.keepers.define("lans", "find this site's LANs");
-    keeper.woken_by(changes(&context.ledger)).paced(PACE).spawn(ids, |this| Box::pin(this.run()));
+    keeper
+        .after_upgrade(&context.ledger)
+        .woken_by(changes(&context.ledger))
+        .paced(PACE)
+        .spawn(ids, |this| Box::pin(this.run()));
 }
 
 /// What the ledger says of a LAN.
@@ -119,9 +123,6 @@ struct Ids {
 impl Ids {
     async fn run(&mut self) -> Outcome {
         let (context, state) = (Arc::clone(&self.context), self.context.ledger.borrow().clone());
-        if state.rules() < LAN_RULES {
-            return Ok(Next::Idle);
-        }
         let lans = lans_of(&state);
         // Another operator's site could declare an id from anywhere, to drive this one off its LAN.
         let is_up = |site: &SiteId| context.net.is_reachable(site) && context.shares_operator_with(&state, site);

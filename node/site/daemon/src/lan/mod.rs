@@ -21,7 +21,7 @@ use godwit_oci::fence::{self, Deadline};
 use godwit_os::deadline::scaled;
 use godwit_protocol::application::Naming;
 use godwit_protocol::attributes::Attributes;
-use godwit_protocol::lan::{LAN_LABEL, LAN_RULES, LanAddress, LanId};
+use godwit_protocol::lan::{LAN_LABEL, LanAddress, LanId};
 use godwit_protocol::{Address, ContainerId, SiteId};
 pub(crate) use ids::keep_ids;
 use tokio::time::timeout;
@@ -31,13 +31,6 @@ use crate::context::SiteContext;
 
 /// The longest wait of a deployment for the sites on a new LAN to agree on its id.
 const AGREEMENT_WAIT: Duration = Duration::from_secs(10);
-
-pub(crate) fn check_rules(state: &State, deploy: &Deploy) -> Result<(), ApiProblem> {
-    if deploy.options.network.lan_address.is_some() {
-        crate::problem::require_rules(state, LAN_RULES, "a LAN address")?;
-    }
-    Ok(())
-}
 
 /// Refuses a LAN address for a container whose `attributes` keep it from all that is outside the mesh.
 pub(crate) fn check_networks(attributes: &Attributes, deploy: &Deploy) -> Result<(), ApiProblem> {
@@ -84,7 +77,6 @@ pub(crate) async fn acquire(
     way: &Way,
 ) -> Result<Option<LanAddress>, ApiProblem> {
     let Some(address) = deploy.options.network.lan_address else { return Ok(None) };
-    check_rules(&context.ledger.borrow(), deploy)?;
     // Only those who may take an address can have the site probe for it.
     context.admission().check_new(way, deploy)?;
     find_free(context, deploy, address, |_| false).await.map(Some)

@@ -4,49 +4,31 @@ use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::view::Deploy;
 use godwit_ledger::pending::with_suffix;
 use godwit_options::BaselineChoice;
-use godwit_protocol::application::Naming;
 use godwit_protocol::attributes::Attributes;
 use godwit_protocol::bounded::Text;
 use godwit_protocol::cluster::PodHome;
-use godwit_protocol::device::{DEVICE_RULES, Portion};
+use godwit_protocol::device::Portion;
 use godwit_protocol::operator::Home;
 use godwit_protocol::profile::{Urgency, profile_id};
 use godwit_protocol::record::membership::Role;
-use godwit_protocol::version::{CONSTRAINT_RULES, FILE_RULES, TAGGED_RULES};
 use godwit_protocol::{ContainerId, SiteId};
 
 use crate::admission::Way;
 use crate::failover::protection_for;
 use crate::loop_core::LoopCore;
-use crate::problem::{require_rules, unknown_profile};
-use crate::spec::{Assigned, naming, split};
+use crate::problem::unknown_profile;
+use crate::spec::{Assigned, split};
 use crate::{constraints, volume_names};
 
 /// The maximum length of a container's name, in bytes.
 const NAME_MAX: usize = 63;
 
-/// The rules from which every site can follow a schedule of backups or of runs.
-const SCHEDULE_RULES: u16 = 4;
-
-/// The rules from which every site knows the option `baseline`.
-const BASELINE_RULES: u16 = 5;
-
-/// The first rules whose sites all know a calendar of backups. An older site would delete the backups that it keeps.
-const CALENDAR_RULES: u16 = 5;
-
-/// The rules from which every site knows a job's time limit, and steps such as `0/15`.
-const TIME_LIMIT_RULES: u16 = 5;
-
 /// Checks that this site takes a deployment, before any image is pulled. Returns the container's name and home.
-pub(crate) fn admit_deploy(
-    core: &LoopCore,
-    deploy: &Deploy,
-    way: &Way,
-) -> Result<(Text<63>, Option<Home>), ApiProblem> {
+pub(crate) fn admit_deploy(core: &LoopCore, deploy: &Deploy, way: &Way) -> Result<(Text<63>, Home), ApiProblem> {
     check_site(core, deploy)?;
     let home = home_for(core, deploy)?;
-    let name = name_for(core, deploy, home.as_ref())?;
-    check_rules(core, deploy)?;
+    let name = name_for(core, deploy, Some(&home))?;
+    check_options(core, deploy)?;
     // A backup must be restorable at any site.
     if !matches!(way, Way::Backup(_)) {
         check_baseline(core, deploy.options.host.baseline)?;
@@ -56,11 +38,11 @@ pub(crate) fn admit_deploy(
     check_volumes(
         core,
         (deploy, &core.context.me),
-        home.as_ref(),
+        Some(&home),
         super::group::leader(&core.context, core.ledger.state(), deploy),
     )?;
     protection_for(core, deploy)?;
-    check_cut_off(core, deploy, way, home.as_ref())?;
+    check_cut_off(core, deploy, way, Some(&home))?;
     Ok((name, home))
 }
 
@@ -105,6 +87,7 @@ pub(super) fn check_new_constraints(core: &LoopCore, deploy: &Deploy) -> Result<
 
 /// Checks that this site takes new containers of this kind now.
 pub(crate) fn check_site(core: &LoopCore, deploy: &Deploy) -> Result<(), ApiProblem> {
+    crate::gate::check(core.ledger.state())?;
     core.check_awake()?;
     if core.ledger.state().member(&core.context.me).is_none_or(|member| member.role == Role::Observer) {
         return Err(ApiProblem::new(Kind::Conflict, "this site is an observer: it runs no containers"));
@@ -136,21 +119,16 @@ pub(super) fn pod_home(core: &LoopCore, deploy: &Deploy) -> Option<PodHome> {
     Some(PodHome { cluster, namespace: Text::clipped(&deploy.options.pod.as_ref()?.namespace) })
 }
 
-/// The home of a container that this site registers; none under rules 1.
-fn home_for(core: &LoopCore, deploy: &Deploy) -> Result<Option<Home>, ApiProblem> {
-    let (rules, tenant) = (core.ledger.state().rules(), deploy.tenant.clone());
+/// The home of a container that this site registers.
+fn home_for(core: &LoopCore, deploy: &Deploy) -> Result<Home, ApiProblem> {
+    let tenant = deploy.tenant.clone();
     match &tenant {
-        None if rules < TAGGED_RULES => Ok(None),
-        Some(_) if rules < TAGGED_RULES => {
-            let error = format!("tenants need rules {TAGGED_RULES}, and the mesh follows rules {rules}");
-            Err(ApiProblem::new(Kind::Conflict, error).remedy("run `godwit upgrade` first"))
-        }
         Some(name) if name.as_str().is_empty() => Err(ApiProblem::new(Kind::Invalid, "`tenant` is empty")),
         Some(_) if deploy.shared_network => {
             Err(ApiProblem::new(Kind::Invalid, "a tenant's container cannot join the shared network")
                 .remedy("publish a port for the containers of others"))
         }
-        _ => Ok(Some(core.context.home(tenant))),
+        _ => Ok(core.context.home(tenant)),
     }
 }
 
@@ -175,58 +153,15 @@ pub(crate) fn urgency(core: &LoopCore, deploy: &Deploy, home: Option<&Home>) -> 
     Ok(Some(Urgency { profile: name.clone(), priority: profile.priority }))
 }
 
-/// Checks that the mesh's rules allow a deployment's options.
-pub(crate) fn check_rules(core: &LoopCore, deploy: &Deploy) -> Result<(), ApiProblem> {
-    let host = &deploy.options.host;
-    let has_calendar = host.backup.as_ref().is_some_and(|schedule| !schedule.calendar.is_unset());
-    let options = [
-        (host.backup.is_some() || host.schedule.is_some(), SCHEDULE_RULES, "a schedule of runs or of backups"),
-        (host.baseline.is_some(), BASELINE_RULES, "a baseline"),
-        (has_calendar, CALENDAR_RULES, "a backup's time of day, or keeping daily, weekly or monthly backups,"),
-        (!host.directories.is_empty(), godwit_options::DIRECTORY_RULES, "a directory in a specification"),
-        (host.docker_api.is_some(), godwit_options::DOCKER_API_RULES, "the mesh's Docker API"),
-        (!deploy.options.network.dns.is_empty(), godwit_options::DNS_RULES, "a container's own name server"),
-        (host.run_timeout_ms.is_some(), TIME_LIMIT_RULES, "a time limit for runs"),
-        (
-            host.schedule.as_ref().is_some_and(|its| its.has_open_step()),
-            TIME_LIMIT_RULES,
-            "a step without a range, such as `0/15`,",
-        ),
-    ];
-    for (_, rules, what) in options.into_iter().filter(|(is_used, ..)| *is_used) {
-        require_rules(core.ledger.state(), rules, what)?;
-    }
-    crate::lan::check_rules(core.ledger.state(), deploy)?;
-    crate::sleep::check_options(core, deploy)?;
-    godwit_daemon_routing::networks::check(core.ledger.state(), deploy, home_for(core, deploy)?.as_ref())?;
-    let has_domain = deploy.hostname.as_ref().is_some_and(|name| name.contains(['.', '_']));
-    if (has_domain || deploy.options.shapes_surroundings()) && core.ledger.state().rules() < CONSTRAINT_RULES {
-        let error = format!(
-            "host access, sysctls, added groups, stop timeouts, and options for ports and names need rules {CONSTRAINT_RULES}"
-        );
-        return Err(ApiProblem::new(Kind::Conflict, error).remedy("run `godwit upgrade` first"));
-    }
-    if deploy.options.restart_on_drain().is_some() && core.ledger.state().rules() < FILE_RULES {
-        let error = format!("a restart on a drain needs rules {FILE_RULES}");
-        return Err(ApiProblem::new(Kind::Conflict, error).remedy("run `godwit upgrade` first"));
-    }
-    if deploy.options.host.move_attributes(deploy.gpu) != (None, None, None)
-        && core.ledger.state().rules() < DEVICE_RULES
-    {
-        let error = format!("CDI names, shares of a GPU, hooks and `may_restart` need rules {DEVICE_RULES}");
-        return Err(ApiProblem::new(Kind::Conflict, error).remedy("run `godwit upgrade` first"));
-    }
-    super::resources::check(core.ledger.state(), deploy)?;
-    urgency(core, deploy, home_for(core, deploy)?.as_ref())?;
-    volume_names::check(core.ledger.state(), &deploy.options)?;
-    super::group::check_options(core.ledger.state(), deploy)?;
-    let (home, added) = (home_for(core, deploy)?, deploy.options.added_capabilities());
-    let names = naming(deploy) != Naming::default() || deploy.options.volume_prefix.is_some();
-    if home.is_none() && (added.0 != 0 || names) {
-        let error = format!("added capabilities, named volumes and aliases need rules {TAGGED_RULES}");
-        return Err(ApiProblem::new(Kind::Conflict, error).remedy("run `godwit upgrade` first"));
-    }
-    Ok(())
+/// Checks a deployment's options, as far as they do not depend on its site.
+pub(crate) fn check_options(core: &LoopCore, deploy: &Deploy) -> Result<(), ApiProblem> {
+    crate::sleep::check_options(deploy)?;
+    let home = home_for(core, deploy)?;
+    godwit_daemon_routing::networks::check(core.ledger.state(), deploy, Some(&home))?;
+    super::resources::check(deploy)?;
+    urgency(core, deploy, Some(&home))?;
+    volume_names::check(&deploy.options)?;
+    super::group::check_options(deploy)
 }
 
 /// Refuses a named volume that is not at the deployment's site, or that a container outside its group would take along.

@@ -52,9 +52,6 @@ pub(crate) fn report_aside(context: &SiteContext, name: &str, aside: Option<Stri
 pub(crate) fn prepare(context: &SiteContext, home: Option<&Home>, deploy: &Deploy) -> Result<(), ApiProblem> {
     context.carry_kept_volumes(home.and_then(|home| home.tenant.as_ref()))?;
     let (state, store) = (context.ledger.borrow().clone(), context.volume_store());
-    if !state.records_volumes() {
-        return Ok(());
-    }
     let present = context.kept_scope(home);
     let scopes = [deploy.volume_scope.unwrap_or(present), present];
     for name in deploy.options.named_volumes.keys() {

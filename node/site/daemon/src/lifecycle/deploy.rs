@@ -19,7 +19,6 @@ use godwit_protocol::fleet::FleetSlot;
 use godwit_protocol::operator::Home;
 use godwit_protocol::protection::Protection;
 use godwit_protocol::record::register::Register;
-use godwit_protocol::version::FILE_RULES;
 use godwit_protocol::{ContainerId, Hash, ImageId, Message};
 use tokio::sync::oneshot;
 
@@ -66,7 +65,7 @@ struct Plan {
     /// The search for other architectures' images.
     search: Option<VariantSearch>,
     /// The marker annotation that isolates the container until it is registered, and the handle that enforces it.
-    isolation: Option<(String, Tenants)>,
+    isolation: (String, Tenants),
     chosen: address::ChosenAddress,
 }
 
@@ -146,24 +145,23 @@ impl Lifecycle {
             Some(provider) => provider.register.address,
             None => address::choose(core.ledger.state(), &mut deploy, &container.0)?,
         };
-        let assigned =
-            spec::Assigned { container, name: name.clone(), address, scope: State::name_scope(home.as_ref()) };
+        let assigned = spec::Assigned { container, name: name.clone(), address, scope: State::name_scope(Some(&home)) };
         let (wanted, spec::Registered { profile, .. }) = spec::split(deploy.clone(), assigned);
         let (admitted, recorded) = core.context.admission_at(core.ledger.state()).admit_new(way, &deploy, &wanted)?;
         let further = group.iter().fold(further.merged(&recorded), Attributes::with);
         let allowed = constraints::of_deployment(&self.context, &deploy, &self.context.me)?;
         // A backup's scratch copy is registered with its original's capabilities, which its deployment lacks.
         let inherited = further.get::<AddedCapabilities>();
-        let attributes = first_attributes(core, &deploy, home.iter().fold(further, Attributes::with), &allowed)?;
+        let attributes = first_attributes(core, &deploy, further.with(&home), &allowed)?;
         let attributes = attributes.merged(&inherited.iter().fold(Attributes::default(), Attributes::with));
         let may_cross = deploy.kind == ContainerKind::Stateless && group.is_none()
-            || core.ledger.state().rules() >= FILE_RULES && deploy.options.pod.is_none() && !allowed.pinned;
+            || deploy.options.pod.is_none() && !allowed.pinned;
         let may_pull = !deploy.options.labels.contains_key(godwit_options::NEVER_PULL);
         // A tenant's uploaded image has a site-local name, so the search finds no variants of it.
         let tenant =
             deploy.tenant.as_ref().filter(|_| core.context.admission().is_tenants(way)).map(ToString::to_string);
-        let search = VariantSearch::new(core, &self.remote, tenant).filter(|_| may_cross && may_pull && home.is_some());
-        let isolation = home.map(|_| (tenants::note(core.ledger.state(), address, &attributes), core.tenants.clone()));
+        let search = VariantSearch::new(core, &self.remote, tenant).filter(|_| may_cross && may_pull);
+        let isolation = (tenants::note(core.ledger.state(), address, &attributes), core.tenants.clone());
         let chosen = address::ChosenAddress::new(address);
         Ok(Plan { deploy, name, wanted, admitted, profile, protection, attributes, search, isolation, chosen })
     }
@@ -179,7 +177,7 @@ impl Lifecycle {
             protection,
             attributes,
             search,
-            isolation,
+            isolation: (note, tenants),
             chosen: _chosen,
         } = plan;
         let (runtime, container, address) = (self.context.runtime.as_ref(), wanted.container, wanted.address);
@@ -197,10 +195,8 @@ impl Lifecycle {
                 guest.pull(wanted.image.clone()).await?;
             }
         }
-        if let Some((note, tenants)) = isolation {
-            self.context.unsettled().annotate(&container, &note).map_err(|error| ApiProblem::failed(&error))?;
-            tenants.enforce().await.map_err(engine)?;
-        }
+        self.context.unsettled().annotate(&container, &note).map_err(|error| ApiProblem::failed(&error))?;
+        tenants.enforce().await.map_err(engine)?;
         let hold = attributes.get().map(|group| self.hold_group(group, container));
         let _hold = OptionFuture::from(hold).await.transpose()?;
         protection.map_or(Ok(()), |protection| self.protector.owe(container, protection))?;
@@ -279,7 +275,7 @@ fn plan_member(core: &LoopCore, deploy: Deploy, way: &Way, attributes: Attribute
     let assigned = spec::Assigned { container, name: name.clone(), address, scope: State::name_scope(home.as_ref()) };
     let (wanted, spec::Registered { profile, .. }) = spec::split(deploy.clone(), assigned);
     let (admitted, _) = core.context.admission_at(state).admit_new(way, &deploy, &wanted)?;
-    let isolation = Some((tenants::note(state, address, &attributes), core.tenants.clone()));
+    let isolation = (tenants::note(state, address, &attributes), core.tenants.clone());
     let (protection, chosen) = (protection_for(core, &deploy)?, address::ChosenAddress::new(address));
     Ok(Plan { deploy, name, wanted, admitted, profile, protection, attributes, search: None, isolation, chosen })
 }
@@ -295,5 +291,5 @@ pub(crate) fn first_attributes(
     let attributes = urgency.iter().fold(attributes, Attributes::with);
     let attributes = admission::pod_home(core, deploy).iter().fold(attributes, Attributes::with);
     let attributes = constraints::attach(zones::with_network(state, attributes, deploy.shared_network), allowed)?;
-    derive(core, with_mode(state, attributes, deploy)?, deploy)
+    derive(core, with_mode(attributes, deploy)?, deploy)
 }

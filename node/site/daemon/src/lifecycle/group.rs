@@ -9,7 +9,6 @@ use godwit_ledger::state::State;
 use godwit_options::is_name;
 use godwit_protocol::bounded::Text;
 use godwit_protocol::group::GroupMember;
-use godwit_protocol::version::GROUP_RULES;
 use godwit_protocol::{ContainerId, SiteId};
 use tokio::sync::oneshot;
 
@@ -42,12 +41,10 @@ pub(crate) fn site_of(context: &SiteContext, deploy: &Deploy) -> Result<Option<S
 }
 
 /// Checks the group options of a deployment by themselves, so that it passes before its group exists.
-pub(super) fn check_options(state: &State, deploy: &Deploy) -> Result<(), ApiProblem> {
+pub(super) fn check_options(deploy: &Deploy) -> Result<(), ApiProblem> {
     let Some(group) = &deploy.options.group else { return Ok(()) };
     let joins = group.network.is_some();
-    let (kind, error, remedy) = if state.rules() < GROUP_RULES {
-        (Kind::Conflict, "groups, which share a volume or a network, need rules 3", "run `godwit upgrade` first")
-    } else if !is_name(&group.name) {
+    let (kind, error, remedy) = if !is_name(&group.name) {
         (Kind::Invalid, "the group's name is invalid", "use at most 63 letters, digits, `_`, `.` and `-`")
     } else if deploy.options.pod.is_some() && deploy.options.pod_member.is_none() {
         (Kind::Invalid, "a MobilePod cannot join a group", "put all containers into one Pod template")

@@ -6,12 +6,10 @@ use futures::future::join_all;
 use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::view::ConstraintsView;
 use godwit_checkpoint::inventory::Obstacle;
-use godwit_containers::containers::{DeviceOps, volume_stays};
+use godwit_containers::containers::DeviceOps;
 use godwit_protocol::cluster::PodHome;
 use godwit_protocol::constraints::HostBound;
-use godwit_protocol::container::Kind as ContainerKind;
 use godwit_protocol::site::{Input, Observation, OperatorCommand};
-use godwit_protocol::version::{FILE_RULES, TAGGED_RULES};
 use godwit_protocol::{ContainerId, OfferId, SiteId};
 use tokio::time::timeout;
 
@@ -19,7 +17,6 @@ use super::Lifecycle;
 use crate::activity::{Activity, Request};
 use crate::loop_core::LoopCore;
 use crate::problem::stopping;
-use crate::volume_names;
 
 /// The longest wait for the size of a container's files. After it the last measurement counts.
 const MEASURING: Duration = Duration::from_millis(500);
@@ -107,7 +104,7 @@ impl Lifecycle {
         offer.committed().await.map(OfferId::from)
     }
 
-    /// Whether a container's whole group is stopped or asleep now, and the obstacle to its move as files, if it would need one.
+    /// Whether a container's whole group is stopped or asleep now, and the obstacle to its move if it is stopped.
     pub async fn inspect_for_move(&self, container: ContainerId) -> Result<(bool, Option<Obstacle>), ApiProblem> {
         let inspections = self.event_loop.ask(move |host, core| {
             let members = core.ledger.state().group_members(&container).into_iter();
@@ -125,10 +122,7 @@ impl Lifecycle {
                 }
                 let is_stopped =
                     core.ledger.state().group_members(&container).iter().all(|id| host.observed.has_ended(id));
-                (
-                    is_stopped,
-                    if is_stopped { stopped_obstacle(core, &container) } else { volume_obstacle(core, &container) },
-                )
+                (is_stopped, if is_stopped { stopped_obstacle(core, &container) } else { None })
             })
             .await
     }
@@ -160,8 +154,6 @@ fn stopped_obstacle(core: &LoopCore, container: &ContainerId) -> Option<Obstacle
     let state = core.ledger.state();
     let (object, remedy) = if is_pod(core, container) {
         ("is stopped, and a Pod moves only while it runs", "start it first")
-    } else if state.rules() < FILE_RULES {
-        ("is stopped, and this mesh moves only running ones", "start it, or run `godwit upgrade` first")
     } else {
         let hindrance =
             state.group_members(container).iter().find_map(|id| core.hindrance(id, Request::MoveStopped))?;
@@ -171,25 +163,12 @@ fn stopped_obstacle(core: &LoopCore, container: &ContainerId) -> Option<Obstacle
     Some(Obstacle::of_container(object, remedy))
 }
 
-/// The obstacle of a stateless container with a named volume, under older rules. The runtime also finds the volumes of its image.
-fn volume_obstacle(core: &LoopCore, container: &ContainerId) -> Option<Obstacle> {
-    let state = core.ledger.state();
-    if state.rules() >= FILE_RULES || state.container(container)?.register.profile.kind != ContainerKind::Stateless {
-        return None;
-    }
-    let first = |member: &ContainerId| volume_names::of(state.container_attributes(member)).into_iter().next();
-    state.group_members(container).iter().find_map(first).map(|volume| volume_stays(&volume))
-}
-
 fn check_may_restart(core: &LoopCore, container: &ContainerId) -> Result<(), ApiProblem> {
-    let (error, remedy) = if core.ledger.state().rules() < FILE_RULES {
-        (format!("a move with a restart needs rules {FILE_RULES}"), "run `godwit upgrade` first")
-    } else if is_pod(core, container) {
-        ("a Pod cannot move with `--restart`".to_owned(), "give it the mode `restart`, or leave the flag out")
-    } else {
-        return Ok(());
-    };
-    Err(ApiProblem::new(Kind::Conflict, error).remedy(remedy))
+    if is_pod(core, container) {
+        return Err(ApiProblem::new(Kind::Conflict, "a Pod cannot move with `--restart`")
+            .remedy("give it the mode `restart`, or leave the flag out"));
+    }
+    Ok(())
 }
 
 fn check_destination(core: &LoopCore, destination: Destination) -> Result<(), ApiProblem> {
@@ -197,9 +176,6 @@ fn check_destination(core: &LoopCore, destination: Destination) -> Result<(), Ap
     let name = core.history.site(&site);
     let (error, remedy) = match destination {
         _ if site == core.context.me => (format!("the container is at {name} already"), "name another site, or none"),
-        Destination::Only(_) if state.rules() < TAGGED_RULES => {
-            (format!("a move to one site alone needs rules {TAGGED_RULES}"), "run `godwit upgrade`, or use `--prefer`")
-        }
         Destination::Only(_) if !state.is_eligible(&site) => {
             (format!("{name} may not run containers"), "`godwit sites` shows each site's role")
         }
@@ -235,6 +211,7 @@ fn check_allowed_to_move(core: &LoopCore, id: &ContainerId, prefer: Option<SiteI
 }
 
 fn check_may_offer(core: &LoopCore) -> Result<(), ApiProblem> {
+    crate::gate::check(core.ledger.state())?;
     core.check_awake()?;
     core.check_ledger("a move")?;
     if !core.ledger.state().is_eligible(&core.context.me) {

@@ -4,28 +4,14 @@ use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::view::Deploy;
 use godwit_containers::config::EngineKind;
 use godwit_containers::monitor;
-use godwit_ledger::state::State;
-use godwit_protocol::version::RECOVERY_RULES;
 
 /// The engines' quota is per 100 ms, and the kernel refuses one below 1 ms.
 const MIN_CPU_M: u32 = 10;
 
-/// Checks that the limits are in range, and that the mesh's rules allow them and the reservation.
-pub(super) fn check(state: &State, deploy: &Deploy) -> Result<(), ApiProblem> {
+/// Checks that the limits are in range.
+pub(super) fn check(deploy: &Deploy) -> Result<(), ApiProblem> {
     godwit_containers::Deploy::check_memory(deploy.memory_bytes)
-        .map_err(|bad| ApiProblem::new(Kind::Invalid, bad.to_string()))?;
-    if state.rules() < RECOVERY_RULES && deploy.options.pod_member.is_some() {
-        let error =
-            format!("the RuntimeClass godwit-mobile, and a Pod template like this one, need rules {RECOVERY_RULES}");
-        return Err(ApiProblem::new(Kind::Conflict, error).remedy("run `godwit upgrade` first"));
-    }
-    // A Pod with requests runs under earlier rules too, and then reserves its limits.
-    let reserves = !deploy.reservation.is_empty() && deploy.options.pod.is_none();
-    if state.rules() < RECOVERY_RULES && (reserves || deploy.cpu_m.0 == 0 || deploy.memory_bytes.0 == 0) {
-        let error = format!("reservations, and containers without limits, need rules {RECOVERY_RULES}");
-        return Err(ApiProblem::new(Kind::Conflict, error).remedy("run `godwit upgrade` first"));
-    }
-    Ok(())
+        .map_err(|bad| ApiProblem::new(Kind::Invalid, bad.to_string()))
 }
 
 /// Refuses a CPU limit that this site's engine would refuse.

@@ -19,7 +19,6 @@ use godwit_protocol::group::GroupMember;
 use godwit_protocol::hosting::DefinedBy;
 use godwit_protocol::operator::Home;
 use godwit_protocol::record::revision::RevisionChange;
-use godwit_protocol::version::OWN_SLOT_RULES;
 use godwit_protocol::{ContainerId, FleetId, Malformed, Message, RecordId, Time};
 
 use super::{Fate, LoopCore, LoopHandle, PendingRecord, TICK};
@@ -156,11 +155,7 @@ impl LoopCore {
             matches!(slot, Slot::Site(_))
                 && state.fleet(&fleet).is_some_and(|its| its.members_in(&slot).next().is_none())
         });
-        if is_own_vacancy && state.rules() >= OWN_SLOT_RULES {
-            self.obstacle(attributes, None)
-        } else {
-            Some("a fleet's member")
-        }
+        if is_own_vacancy { self.obstacle(attributes, None) } else { Some("a fleet's member") }
     }
 
     fn obstacle_to(&self, message: &Message) -> Option<&'static str> {

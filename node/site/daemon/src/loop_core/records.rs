@@ -9,12 +9,12 @@ use godwit_ledger::replica;
 use godwit_options::clock::now;
 use godwit_protocol::actor::Actor;
 use godwit_protocol::record::user::UserChange;
-use godwit_protocol::version::USER_RULES;
 use godwit_protocol::{Malformed, Message, RecordId};
 use tokio::sync::oneshot;
 use tracing::debug;
 
 use super::{LoopCore, Step};
+use crate::gate;
 use crate::problem::stopping;
 
 /// This site's records that are not committed yet.
@@ -107,15 +107,16 @@ impl LoopCore {
     }
 
     pub(super) fn with_actor(&self, message: Message) -> Message {
-        let actor = acting::current().filter(|_| self.ledger.state().rules() >= USER_RULES);
+        let actor = acting::current().filter(|_| !gate::is_shut(self.ledger.state()));
         actor.and_then(|actor| actor.named_in(&message)).unwrap_or(message)
     }
 
     /// Appends the statement that an actor has caused or approved a committed record.
     pub fn attribute(&mut self, record: RecordId, actor: Actor) {
-        if self.ledger.state().rules() >= USER_RULES && self.ledger.state().is_eligible(&self.context.me) {
+        let (state, message): (_, Message) = (self.ledger.state(), UserChange::Attribution(record).into());
+        if gate::check_record(state, &message).is_ok() && state.is_eligible(&self.context.me) {
             // The record's size is bounded.
-            let _ = acting::call(Some(actor), || self.append(UserChange::Attribution(record).into()));
+            let _ = acting::call(Some(actor), || self.append(message));
         }
     }
 
@@ -137,6 +138,7 @@ impl LoopCore {
 
     /// As [`Self::append`], for a request that waits for the record. Fails at once while this site is cut off.
     pub fn submit(&mut self, message: Message) -> Result<PendingRecord, ApiProblem> {
+        gate::check_record(self.ledger.state(), &message)?;
         self.check_ledger("this change")?;
         let id = self.append(message).map_err(|error| ApiProblem::failed(&error))?;
         Ok(self.records.watch(id))

@@ -147,7 +147,7 @@ fn check_terms(state: &State, issued: &Issued, lifetime: Millis) -> Result<(), A
         return Err(invalid("an observer cannot be ephemeral").remedy("leave `--role` or `--ephemeral` out"));
     }
     if issued.ephemeral {
-        crate::problem::require_rules(state, ephemeral::RULES, "an ephemeral site")?;
+        crate::gate::check(state)?;
     }
     Ok(())
 }

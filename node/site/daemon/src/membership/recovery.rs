@@ -24,7 +24,6 @@ use godwit_options::clock::now;
 use godwit_os::deadline::scaled;
 use godwit_protocol::bounded::List;
 use godwit_protocol::record::quorum_recovery::{Consent, MAX_TIPS, RecoveryPlan, Tip};
-use godwit_protocol::version::SEAT_RULES;
 use godwit_protocol::{ContainerId, Hash, Signed, SiteId, Verified};
 use tokio::time::timeout;
 
@@ -275,10 +274,6 @@ fn follow_unless_built(core: &mut LoopCore, height: Height) {
 /// The plan without the named validators, and the state that it is for.
 fn plan(core: &LoopCore, lost: &[String]) -> Result<(State, RecoveryPlan), ApiProblem> {
     let (state, at) = (core.ledger.committed(), Instant::now());
-    if state.rules() < SEAT_RULES {
-        return Err(conflict("this mesh follows rules that have no recovery")
-            .remedy("`godwit upgrade` adds it, and needs a quorum: bring the validators back, or found a new mesh"));
-    }
     if state.height() == Height(0) && core.ledger.replica().has_forgotten() {
         let (mark, data) = (UsedMark::of(&core.context.config.key, &state.mesh()), &core.context.config.data_dir);
         return Err(conflict("this site has lost its ledger, and no other site has given it a block").remedy(format!(

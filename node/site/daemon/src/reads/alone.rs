@@ -3,11 +3,10 @@
 use godwit_api::view::Problem;
 use godwit_ledger::pending::renamed_volume;
 use godwit_ledger::replica::Unfollowed;
-use godwit_ledger::seats;
 use godwit_protocol::record::quorum_recovery::LastRecovery;
-use godwit_protocol::version::SEAT_RULES;
 use godwit_protocol::{ContainerId, Time};
 
+use crate::gate;
 use crate::jobs::is_job;
 use crate::problem::future_lead;
 use crate::replica::{Clash, Outcome};
@@ -40,12 +39,8 @@ impl Snapshot {
             )
         }));
         problems.extend(self.judge_volumes());
-        if seats::are_used_up(&self.state) {
-            problems.push(tell(
-                "the mesh has changed its validators as often as it may by itself",
-                "run `godwit upgrade`: from rules 5 on, seats pass on without that limit",
-            ));
-        }
+        problems
+            .extend(gate::check(&self.state).err().map(|shut| Problem { problem: shut.error, remedy: shut.remedy }));
         (problems, self.pending_note().into_iter().chain(self.stranded_notes()).collect())
     }
 
@@ -78,11 +73,7 @@ impl Snapshot {
 
     fn judge_block_time(&self, now: Time) -> Option<Problem> {
         let lead = future_lead(&self.state, now)?;
-        let remedy = if self.state.rules() < SEAT_RULES {
-            "check this machine's clock; if it is right, wait until that time, and then run `godwit upgrade`"
-        } else {
-            "check this machine's clock; if it is right, run `godwit mesh set-time-back`"
-        };
+        let remedy = "check this machine's clock; if it is right, run `godwit mesh set-time-back`";
         Some(tell(
             format!("the last block is dated {} s in the future, so records expire before it", lead.0 / 1000),
             remedy,

@@ -25,11 +25,10 @@ impl ReadApi for Reads {
 
     fn compose_support(&self) -> Pending<ComposeSupport> {
         self.view(|snapshot, parts| {
-            let commands = parts.context.mandate().is_some_and(|mandate| mandate.body.commands);
-            let fleets = commands && snapshot.state.rules() >= godwit_protocol::version::FLEET_RULES;
+            let fleets = parts.context.mandate().is_some_and(|mandate| mandate.body.commands);
             Ok(ComposeSupport {
                 fleets,
-                fleet_directories: snapshot.state.rules() >= godwit_options::DIRECTORY_RULES,
+                fleet_directories: true,
                 cut_off: snapshot.standing.is_cut_off,
                 other_engine: !matches!(parts.context.config.engine, EngineKind::Docker(_)),
                 strict: true,
@@ -75,7 +74,7 @@ impl ReadApi for Reads {
     }
 
     fn clients(&self) -> Pending<Vec<ClientView>> {
-        self.view(|snapshot, _| snapshot.clients())
+        self.view(|snapshot, _| Ok(snapshot.clients()))
     }
 
     fn vehicles(&self, caller: Caller, page: Range<usize>) -> Pending<VehiclePage> {

@@ -180,7 +180,7 @@ impl Parts {
             uptime_ms: now().since(self.context.started),
             mesh: state.mesh(),
             mesh_name: state.founding().name.to_string(),
-            default_limits: self.context.config.default_limits(state.rules()),
+            default_limits: self.context.config.default_limits(),
             rules: state.rules(),
             height: state.height().0,
             tip: state.tip(),

@@ -10,11 +10,9 @@ use godwit_api::view::{Reboot, RebootRound};
 use godwit_ledger::reboot::{missing_quorum, pauses_ledger};
 use godwit_protocol::bounded::List;
 use godwit_protocol::record::reboot::{MAX_SITES, MAX_TIMEOUT, RebootChange};
-use godwit_protocol::version::REBOOT_RULES;
 use godwit_protocol::{Millis, SiteId};
 
 use crate::commands::Commands;
-use crate::problem::require_rules;
 use crate::snapshot::Snapshot;
 
 /// The default time for each stage. A server's firmware alone can take ten minutes.
@@ -25,7 +23,6 @@ impl Commands {
     pub async fn ask_reboot(self: Arc<Self>, named: Option<SiteId>, wanted: Reboot) -> Result<RebootRound, ApiProblem> {
         let snapshot = self.reads.snapshots.latest().await?;
         let (state, me) = (&snapshot.state, snapshot.me);
-        require_rules(state, REBOOT_RULES, "a reboot in turn")?;
         let timeout = wanted.timeout_ms.unwrap_or(TIMEOUT);
         if !(Millis(1_000)..=MAX_TIMEOUT).contains(&timeout) {
             return Err(ApiProblem::new(Kind::Invalid, "a reboot's timeout must be from 1 s to 1 h"));

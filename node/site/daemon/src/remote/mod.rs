@@ -24,7 +24,6 @@ use godwit_api::view::ExecInput;
 use godwit_net::Protocol;
 use godwit_os::deadline::scaled;
 use godwit_protocol::actor::Actor;
-use godwit_protocol::version::TAGGED_RULES;
 use godwit_protocol::{ContainerId, Hash, Signed, SiteId};
 use serde::de::DeserializeOwned;
 use tokio::sync::mpsc;
@@ -138,6 +137,7 @@ impl Remote {
         operation: Operation,
     ) -> Result<(Session, Frame), ApiProblem> {
         let mut ledger = self.context.ledger.clone();
+        crate::gate::check_operation(&ledger.borrow(), &operation)?;
         for _ in 0..ATTEMPTS_MAX {
             let (site, container) = match target {
                 Target::ThisSite => (self.context.me, None),
@@ -148,7 +148,7 @@ impl Remote {
                     (owner.ok_or_else(|| unknown(&id))?, Some(id))
                 }
             };
-            let mut session = if site == self.context.me || self.is_never_forwarded(&operation) {
+            let mut session = if site == self.context.me || operation.scope().1 == Scope::Local {
                 self.execute_here(container, operation.clone(), Principal::Local(caller.clone()), None)
             } else {
                 self.send(site, container, caller, &operation).await?
@@ -160,18 +160,6 @@ impl Remote {
         }
         Err(ApiProblem::new(Kind::Unavailable, "the container is not at the site that this site's ledger names")
             .remedy("one of the two sites is catching up: try again, and compare their heights in `godwit sites`"))
-    }
-
-    /// Whether an operation stays at this site, by its scope or because the mesh follows rules 1. If it needs a container
-    /// that is elsewhere, the error names the owner.
-    pub fn is_never_forwarded(&self, operation: &Operation) -> bool {
-        use Operation::{Bind, Follow, Logs, Migrate, Remove, Start, Stop};
-        let is_of_first_release = matches!(
-            operation,
-            Start | Stop | Remove { .. } | Migrate { .. } | Bind { .. } | Logs { .. } | Follow { .. }
-        );
-        operation.scope().1 == Scope::Local
-            || is_of_first_release && self.context.ledger.borrow().rules() < TAGGED_RULES
     }
 
     fn execute_here(

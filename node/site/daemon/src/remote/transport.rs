@@ -16,7 +16,6 @@ use godwit_net::{OpenError, PeerStream, Protocol, Refusal, framing, greet};
 use godwit_options::error::chain;
 use godwit_os::deadline::scaled;
 use godwit_protocol::bounded::{List, Text};
-use godwit_protocol::version::{TAGGED_RULES, USER_RULES};
 use godwit_protocol::{ContainerId, Hash, Signed, SiteId, encode};
 use serde::Serialize;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
@@ -53,18 +52,13 @@ impl Remote {
         caller: &Caller,
         operation: &Operation,
     ) -> Result<Session, ApiProblem> {
-        let (name, rules) = (self.context.name_of(&site), self.context.ledger.borrow().rules());
-        if rules < TAGGED_RULES {
-            let error = format!("the command is for {name}, and commands between sites need rules {TAGGED_RULES}");
-            return Err(ApiProblem::new(Kind::Conflict, error)
-                .remedy("run the command at that site, or run `godwit upgrade` first"));
-        }
+        let name = self.context.name_of(&site);
         if self.context.net.is_silent(&site) {
             return Err(unreachable(&name));
         }
         self.snapshots.0.borrow().as_ref().map_or(Ok(()), |snapshot| snapshot.check_takes_commands(&site))?;
         let too_large = |_| ApiProblem::new(Kind::TooLarge, "the command is too large to be sent to another site");
-        let actor = acting::current().filter(|_| rules >= USER_RULES);
+        let actor = acting::current();
         let operation = actor.map_or_else(|| json(operation), |actor| json(&(actor, operation)));
         let operation = List::new(operation.into()).map_err(too_large)?;
         let tenant = caller.tenant.as_deref().map(Text::new).transpose().map_err(too_large)?;

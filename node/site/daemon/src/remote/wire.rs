@@ -49,7 +49,7 @@ pub struct Command {
     pub tenant: Option<TenantName>,
     /// The sender's mandate, if it has an operator.
     pub mandate: Option<Signed<Mandate>>,
-    /// An [`Operation`], as JSON. From rules 4 on it may be the second of an array, whose first is its actor.
+    /// An [`Operation`], as JSON. It may be the second of an array, whose first is its actor.
     pub operation: List<u8, OPERATION_MAX>,
 }
 

@@ -53,11 +53,11 @@ impl BackupApi for Requests {
     }
 
     fn restore(&self, request: RestoreBackup, tenancy: Tenancy) -> Pending<RestoredBackup> {
-        self.run(|commands, _| commands.restore_backup(request, tenancy))
+        self.change(|commands, _| commands.restore_backup(request, tenancy))
     }
 
     fn restore_project(&self, request: RestoreProject, tenancy: Tenancy) -> Pending<RestoredProject> {
-        self.run(|commands, _| commands.restore_project(request, tenancy))
+        self.change(|commands, _| commands.restore_project(request, tenancy))
     }
 
     fn remove(&self, backup: String, store: Option<String>) -> Pending<()> {

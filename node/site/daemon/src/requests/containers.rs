@@ -34,11 +34,11 @@ impl ContainerApi for Requests {
     }
 
     fn deploy(&self, deploy: Deploy) -> Pending<ContainerView> {
-        self.run(|commands, caller| commands.deploy(deploy, caller))
+        self.change(|commands, caller| commands.deploy(deploy, caller))
     }
 
     fn check_deployment(&self, deploy: Deploy) -> Pending<()> {
-        self.run(|commands, caller| commands.vet(deploy, caller))
+        self.change(|commands, caller| commands.vet(deploy, caller))
     }
 
     fn first_site(&self, mut deploy: Deploy) -> Pending<SiteId> {
@@ -73,11 +73,11 @@ impl ContainerApi for Requests {
     }
 
     fn change_fleet(&self, fleet: Option<FleetId>, request: ChangeFleet, tenancy: Tenancy) -> Pending<FleetChanged> {
-        self.run(|commands, _| Box::pin(commands.change_fleet(fleet, request, tenancy)))
+        self.change(|commands, _| Box::pin(commands.change_fleet(fleet, request, tenancy)))
     }
 
     fn remove_fleet(&self, fleet: FleetId) -> Pending<()> {
-        self.run(|commands, _| commands.remove_fleet(fleet))
+        self.change(|commands, _| commands.remove_fleet(fleet))
     }
 
     fn fleet_failures(&self, fleet: FleetId) -> Pending<Vec<FleetFailure>> {
@@ -89,7 +89,7 @@ impl ContainerApi for Requests {
     }
 
     fn switch_docker_project(&self, project: String, switch: DockerSwitch) -> Pending<()> {
-        self.run(|commands, _| async move { commands.switch_docker_project(&project, switch).await })
+        self.change(|commands, _| async move { commands.switch_docker_project(&project, switch).await })
     }
 
     fn back_up(&self, container: ContainerId, files_only: bool) -> Pending<Download> {
@@ -103,14 +103,14 @@ impl ContainerApi for Requests {
     }
 
     fn stage_backup(&self, body: Body) -> Pending<StagedBackup> {
-        self.run(|commands, _| async move { commands.protector.stage_backup(body).await })
+        self.change(|commands, _| async move { commands.protector.stage_backup(body).await })
     }
 }
 
 #[deny(clippy::missing_trait_methods)]
 impl VolumeApi for Requests {
     fn copy_from_docker(&self, source: String, name: String, site: Option<SiteId>) -> Pending<Receiver<ExecOutput>> {
-        self.run(|commands, caller| commands.copy_from_docker(source, name, site, caller))
+        self.change(|commands, caller| commands.copy_from_docker(source, name, site, caller))
     }
 
     fn check_copy_from_docker(&self, source: String, site: Option<SiteId>) -> Pending<Receiver<ExecOutput>> {
@@ -126,7 +126,7 @@ impl VolumeApi for Requests {
     }
 
     fn give_up(&self, tenant: Option<TenantName>, site: SiteId, name: String) -> Pending<()> {
-        self.run(|commands, _| std::sync::Arc::clone(&commands.volumes).give_up(tenant, site, name))
+        self.change(|commands, _| std::sync::Arc::clone(&commands.volumes).give_up(tenant, site, name))
     }
 
     fn remove(&self, tenant: Option<TenantName>, site: SiteId, name: String) -> Pending<()> {

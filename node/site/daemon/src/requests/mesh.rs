@@ -54,7 +54,7 @@ impl MeshApi for Requests {
     }
 
     fn choose_provider(&self, settings: Option<OidcSettings>) -> Pending<()> {
-        self.run(|commands, _| commands.choose_provider(settings))
+        self.change(|commands, _| commands.choose_provider(settings))
     }
 
     fn hosting(&self) -> Pending<HostingView> {
@@ -62,7 +62,7 @@ impl MeshApi for Requests {
     }
 
     fn change_hosting(&self, change: HostingChange) -> Pending<HostingView> {
-        self.run(|commands, _| commands.change_hosting(change))
+        self.change(|commands, _| commands.change_hosting(change))
     }
 
     fn export_actions(&self) -> Pending<Download> {
@@ -70,7 +70,7 @@ impl MeshApi for Requests {
     }
 
     fn reboot(&self, named: Option<SiteId>, wanted: Reboot) -> Pending<RebootRound> {
-        self.run(|commands, _| commands.ask_reboot(named, wanted))
+        self.change(|commands, _| commands.ask_reboot(named, wanted))
     }
 
     fn cancel_reboots(&self) -> Pending<()> {
@@ -93,7 +93,7 @@ impl ClientApi for Requests {
     }
 
     fn create_client_token(&self, wanted: NewClientToken) -> Pending<ClientTokenView> {
-        self.run(|commands, _| commands.create_client_token(wanted))
+        self.change(|commands, _| commands.create_client_token(wanted))
     }
 
     fn revoke_client_token(&self, id: String) -> Pending<()> {

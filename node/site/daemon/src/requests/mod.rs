@@ -54,6 +54,19 @@ impl Requests {
     {
         self.backlog.admit(command(Arc::clone(&self.commands), Caller::current()))
     }
+
+    /// As [`Self::run`], for a change that the [gate](crate::gate) refuses before it has any effect.
+    fn change<T, F>(&self, command: impl FnOnce(Arc<Commands>, Caller) -> F) -> Pending<T>
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<T, ApiProblem>> + Send + 'static,
+    {
+        let passed = crate::gate::check(&self.commands.context.ledger.borrow());
+        match passed {
+            Ok(()) => self.run(command),
+            Err(shut) => Pending::ready(Err(shut)),
+        }
+    }
 }
 
 /// Bounds the commands that pile up while the event loop stalls, and that would all run once it continues.

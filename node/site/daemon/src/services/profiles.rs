@@ -6,11 +6,10 @@ use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::view::{AddProfile, ProfileView, ServiceView};
 use godwit_protocol::attributes::Attributes;
 use godwit_protocol::constraints::Constraints;
-use godwit_protocol::device::{DEVICE_RULES, Portion};
-use godwit_protocol::operator::{Home, TenantName};
+use godwit_protocol::device::Portion;
+use godwit_protocol::operator::Home;
 use godwit_protocol::profile::{Instance, profile_id};
 use godwit_protocol::record::profile::{ProfileChange, ProfileRecord};
-use godwit_protocol::version::TAGGED_RULES;
 use godwit_protocol::{Message, ProfileId};
 
 use super::Services;
@@ -53,13 +52,9 @@ impl Services {
         share
             .map_or(Ok(()), |share| share.check(add.gpu > 0))
             .map_err(|error| ApiProblem::new(Kind::Invalid, error))?;
-        if share.is_some() && self.context.ledger.borrow().rules() < DEVICE_RULES {
-            let problem = ApiProblem::new(Kind::Conflict, format!("a share of a GPU needs rules {DEVICE_RULES}"));
-            return Err(problem.remedy("run `godwit upgrade` first"));
-        }
         let attributes = share.map(Portion::from).iter().fold(Attributes::default(), Attributes::with);
         let profile = Box::new(add.profile().map_err(|error| ApiProblem::new(Kind::Invalid, error))?);
-        let (home, name) = (self.home(add.tenant)?, add.name.as_str());
+        let (home, name) = (self.context.home(add.tenant), add.name.as_str());
         let id = profile_id(&home, name);
         let change = match (self.context.ledger.borrow().profile(&id).is_some(), add.replace) {
             (false, _) => ProfileChange::Add(profile),
@@ -79,15 +74,7 @@ impl Services {
     }
 
     pub(super) async fn remove_profile(&self, id: ProfileId) -> Result<(), ApiProblem> {
-        self.change(self.home(None)?, ProfileChange::Remove(id), Attributes::default()).await
-    }
-
-    fn home(&self, tenant: Option<TenantName>) -> Result<Home, ApiProblem> {
-        if self.context.ledger.borrow().rules() < TAGGED_RULES {
-            let problem = ApiProblem::new(Kind::Conflict, format!("profiles need rules {TAGGED_RULES}"));
-            return Err(problem.remedy("run `godwit upgrade` first"));
-        }
-        Ok(self.context.home(tenant))
+        self.change(self.context.home(None), ProfileChange::Remove(id), Attributes::default()).await
     }
 
     async fn change(&self, home: Home, change: ProfileChange, attributes: Attributes) -> Result<(), ApiProblem> {

@@ -21,7 +21,6 @@ use godwit_options::clock::now;
 use godwit_os::deadline::scaled;
 use godwit_protocol::site::{Input, Observation};
 use godwit_protocol::sleep::Phase;
-use godwit_protocol::version::SLEEP_RULES;
 use godwit_protocol::{Bytes, ContainerId};
 use parking_lot::Mutex;
 use tracing::info;
@@ -60,9 +59,8 @@ enum Attempt {
 }
 
 /// Checks a deployment's `--sleep-after`.
-pub(crate) fn check_options(core: &LoopCore, deploy: &Deploy) -> Result<(), ApiProblem> {
+pub(crate) fn check_options(deploy: &Deploy) -> Result<(), ApiProblem> {
     let Some(after) = deploy.options.host.sleep_after_ms else { return Ok(()) };
-    check_rules(core)?;
     let is_stateless = deploy.kind == godwit_protocol::container::Kind::Stateless;
     let job =
         deploy.options.host.schedule.as_ref().map(|_| "it is a job, which takes no memory between its runs".into());
@@ -75,14 +73,6 @@ pub(crate) fn check_options(core: &LoopCore, deploy: &Deploy) -> Result<(), ApiP
             .remedy("leave `--sleep-after` out")),
         None => Ok(()),
     }
-}
-
-fn check_rules(core: &LoopCore) -> Result<(), ApiProblem> {
-    if core.ledger.committed().rules() >= SLEEP_RULES {
-        return Ok(());
-    }
-    Err(ApiProblem::new(Kind::Conflict, format!("sleep needs rules {SLEEP_RULES}"))
-        .remedy("run `godwit upgrade` first"))
 }
 
 impl Lifecycle {
@@ -141,7 +131,6 @@ impl LifecycleHost {
         claim: Claim,
         ends_at_boot: bool,
     ) -> Result<Completion<()>, ApiProblem> {
-        check_rules(core)?;
         let (state, this) = (core.ledger.state(), self.handle.clone());
         let (leader, members) = (state.leader(&claim.container), state.group_members(&claim.container));
         let used = members.iter().filter_map(|id| core.load.containers.get(id)).map(|used| used.memory.0).sum();

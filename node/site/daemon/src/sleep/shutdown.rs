@@ -7,7 +7,6 @@ use godwit_containers::ErrorKind;
 use godwit_protocol::ContainerId;
 use godwit_protocol::capacity::Platform;
 use godwit_protocol::protection::Recovery;
-use godwit_protocol::version::SLEEP_RULES;
 use tracing::{info, warn};
 
 use crate::activity::Request;
@@ -24,9 +23,6 @@ const BUDGET: Duration = Duration::from_secs(180);
 /// handoff or update to that. A standby that shuts down at the same time misses the last checkpoint.
 pub(crate) async fn sleep_until_boot(context: &SiteContext, platform: &Platform, began: Instant) {
     let state = context.ledger.borrow().clone();
-    if state.rules() < SLEEP_RULES {
-        return warn!("the containers are stopped, because a sleep through the shutdown needs `godwit upgrade`");
-    }
     let is_left_to_standby = |id: &ContainerId| {
         let restarts = state.protected(id).is_some_and(|its| its.protection.recovery == Recovery::Restart);
         state.protector(id).is_some() && (restarts || has_last_copy(&context.config.data_dir, id))

@@ -28,7 +28,6 @@ use godwit_protocol::operator::{Home, Realm};
 use godwit_protocol::policy::Limits;
 use godwit_protocol::policy::facts::SiteTraits;
 use godwit_protocol::site::{Sighting, Use};
-use godwit_protocol::version::RECOVERY_RULES;
 use godwit_protocol::{Address, Bytes, ClientId, ContainerId, MilliCpu, SiteId, Time};
 pub(super) use publish::{Publisher, Snapshots};
 
@@ -136,10 +135,10 @@ impl Snapshot {
         home.site != self.me && home.realm() != self.realm
     }
 
-    /// Whether the ledger shows a member not to be of this site's operator. Before rules 3 it shows no operators.
+    /// Whether the ledger shows a member not to be of this site's operator.
     pub fn is_foreign_site(&self, site: &SiteId) -> bool {
         let its = self.state.operator_of(site).map(Realm::Operator);
-        *site != self.me && self.state.rules() >= RECOVERY_RULES && its != Some(self.realm)
+        *site != self.me && self.state.records_operators() && its != Some(self.realm)
     }
 
     /// Whether the caller may see a container. Tenants cannot see containers that were removed from the mesh.

@@ -19,11 +19,10 @@ use godwit_protocol::policy::reservation::Reservation;
 use godwit_protocol::profile::Urgency;
 use godwit_protocol::record::client::ClientLabels;
 use godwit_protocol::record::membership::Member;
-use godwit_protocol::version::{FILE_RULES, RestoreHost, SiteStatus, Software, Streams};
+use godwit_protocol::version::{RestoreHost, SiteStatus, Software, Streams};
 use godwit_protocol::{Bytes, ClientId, ContainerId, MilliCpu, OfferId, PerMille, SiteId, Time};
 
 use super::{Peer, Resources, Snapshot};
-use crate::problem::check_client_rules;
 use crate::states::StateTable;
 
 /// Maximum number of failures that the availability view lists for one site.
@@ -183,7 +182,7 @@ impl Snapshot {
             ports: self.ports(id, known, states),
             kind: register.profile.kind,
             mode: register.profile.mode,
-            moves_as_files: self.state.rules() >= FILE_RULES && !self.state.container_attributes(id).has::<PodHome>(),
+            moves_as_files: !self.state.container_attributes(id).has::<PodHome>(),
             cpu_m: register.profile.cpu,
             memory_bytes: register.profile.memory,
             reservation: self.state.container_attributes(id).get::<Reservation>().unwrap_or_default().into(),
@@ -237,8 +236,7 @@ impl Snapshot {
         }
     }
 
-    pub fn clients(&self) -> Result<Vec<ClientView>, ApiProblem> {
-        check_client_rules(&self.state)?;
+    pub fn clients(&self) -> Vec<ClientView> {
         let mut bound: BTreeMap<ClientId, Vec<String>> = BTreeMap::new();
         for (_, known) in self.state.containers() {
             for client in known.register.clients.iter() {
@@ -261,7 +259,7 @@ impl Snapshot {
             home_name: self.history.site(&known.home),
             containers: bound.remove(client).unwrap_or_default(),
         });
-        Ok(views.collect())
+        views.collect()
     }
 
     pub fn timeline(&self, offer: &OfferId) -> Result<TimelineView, ApiProblem> {

@@ -114,7 +114,7 @@ pub enum Condition {
     Unknown,
     /// The container runs, and is listed only for its health or its restarts.
     Running,
-    /// The container sleeps. Only under rules 4, which every reader of this variant follows.
+    /// The container sleeps.
     Asleep,
 }
 

@@ -13,7 +13,6 @@ use godwit_protocol::constraints::HostBound;
 use godwit_protocol::container::Mode;
 use godwit_protocol::policy::reservation::Reservation;
 use godwit_protocol::protection::ChosenPreCopy;
-use godwit_protocol::version::{RECOVERY_RULES, TAGGED_RULES};
 use serde::{Deserialize, Serialize};
 
 use crate::admission::Way;
@@ -38,7 +37,7 @@ pub(crate) fn of_draft(core: &LoopCore, draft: &RevisionDraft, way: &Way) -> Res
     let (RevisionDraft { container, deploy, present, .. }, state) = (draft, core.ledger.state());
     let (home, mut attributes) = (state.home(container), state.container_attributes(container).clone());
     admission::check_spec(deploy.clone())?;
-    admission::check_rules(core, &Deploy { profile: None, ..deploy.clone() })?;
+    admission::check_options(core, &Deploy { profile: None, ..deploy.clone() })?;
     let owner = state.container(container).map_or(core.context.me, |known| known.owner);
     admission::check_volumes(core, (deploy, &owner), home.as_ref(), Some(state.leader(container)))?;
     // A profile that has been removed or lowered since does not block other changes.
@@ -47,7 +46,7 @@ pub(crate) fn of_draft(core: &LoopCore, draft: &RevisionDraft, way: &Way) -> Res
     }
     attributes = replaced(attributes, Some(core.context.admission_at(state).revised_as(way, deploy)?))?;
     if deploy.mode != present.mode {
-        attributes = with_mode(state, attributes, deploy)?;
+        attributes = with_mode(attributes, deploy)?;
     }
     derive(core, attributes, deploy)
 }
@@ -63,8 +62,7 @@ pub(crate) fn derive(core: &LoopCore, mut attributes: Attributes, deploy: &Deplo
     attributes = replaced(attributes, deploy.options.host.schedule.clone())?;
     attributes = replaced(attributes, deploy.options.host.run_timeout_ms)?;
     attributes = replaced(attributes, deploy.options.host.sleep_after_ms)?;
-    // Under older rules only a Pod can ask for a reservation, and gets none.
-    let reserves = reservation != Reservation::default() && state.rules() >= RECOVERY_RULES;
+    let reserves = reservation != Reservation::default();
     attributes = replaced(attributes, reserves.then_some(reservation))?;
     attributes = replaced(attributes, Some(deploy.options.added_capabilities()).filter(|added| added.0 != 0))?;
     attributes = replaced(attributes, (!deploy.options.pin_reasons().is_empty()).then_some(HostBound))?;
@@ -77,8 +75,8 @@ pub(crate) fn derive(core: &LoopCore, mut attributes: Attributes, deploy: &Deplo
 }
 
 /// Sets or removes the attribute that keeps the mode `pre-copy` apart from the one that protection sets.
-pub(crate) fn with_mode(state: &State, attributes: Attributes, deploy: &Deploy) -> Result<Attributes, ApiProblem> {
-    replaced(attributes, (deploy.mode == Some(Mode::PreCopy) && state.rules() >= TAGGED_RULES).then_some(ChosenPreCopy))
+pub(crate) fn with_mode(attributes: Attributes, deploy: &Deploy) -> Result<Attributes, ApiProblem> {
+    replaced(attributes, (deploy.mode == Some(Mode::PreCopy)).then_some(ChosenPreCopy))
 }
 
 /// Sets or removes one attribute.
@@ -116,7 +114,6 @@ pub(crate) fn records(context: &SiteContext, state: &State, all: &Attributes, de
 pub(crate) fn refused(refusal: &Refusal) -> ApiProblem {
     let problem = ApiProblem::new(Kind::Conflict, refusal.to_string());
     match refusal {
-        Refusal::NeedsRules { .. } => problem.remedy("run `godwit upgrade` first"),
         Refusal::OnTrial(name) => problem.remedy(format!("`godwit rollback {name}` cancels that update")),
         _ => problem,
     }

@@ -61,7 +61,10 @@ impl Volumes {
 
     pub(super) fn keep_draining(self: Arc<Self>) {
         let keeper = self.context.keepers.define("volume-drain", "move the kept volumes away");
-        keeper.woken_by(notifications(&self.drain.requested)).spawn(self, |this| Box::pin(this.drain_next()));
+        keeper
+            .after_upgrade(&self.context.ledger)
+            .woken_by(notifications(&self.drain.requested))
+            .spawn(self, |this| Box::pin(this.drain_next()));
     }
 
     async fn drain_next(self: &Arc<Self>) -> Outcome {
@@ -116,7 +119,7 @@ impl Volumes {
         let entries = coming.filter(|kept| kept.status == VolumeStatus::Yielded(me)).chain(state.volumes_kept_at(&me));
         let may_append = state.is_eligible(&me);
         all.extend(entries.filter(|kept| kept.is_live() && may_append).map(|kept| kept.entry.id.clone()));
-        let stuck = match (state.records_volumes(), may_append) {
+        let stuck = match (!crate::gate::is_shut(&state), may_append) {
             (false, _) => Some("volumes move only after `godwit upgrade`"),
             (true, false) => Some("an observer or a suspended site cannot move it"),
             (true, true) => None,

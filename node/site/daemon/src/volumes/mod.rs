@@ -25,7 +25,6 @@ use godwit_protocol::SiteId;
 use godwit_protocol::actor::Actor;
 use godwit_protocol::operator::TenantName;
 use godwit_protocol::record::volume::VolumeStep;
-use godwit_protocol::version::VOLUME_RULES;
 use godwit_protocol::volume::{VolumeId, is_kept_name};
 
 use super::context::SiteContext;
@@ -34,7 +33,7 @@ use super::lifecycle::adoption::{check_at_rest, missing_files, place_arrival};
 use super::lifecycle::held_volumes::VolumeLock;
 use super::lifecycle::left_volumes::LeftVolumes;
 use super::loop_core::LoopHandle;
-use super::problem::{engine, require_rules, unsaved};
+use super::problem::{engine, unsaved};
 use super::remote::Remote;
 use super::volume_names;
 
@@ -145,7 +144,6 @@ impl Volumes {
         site: SiteId,
         name: String,
     ) -> Result<(), ApiProblem> {
-        require_rules(&self.state(), VOLUME_RULES, "giving up a volume")?;
         LeftVolumes::at(&self.context.config.data_dir, self.scope(tenant.clone()).scope, site).forget(&name);
         self.give_up_where(tenant, &name, |keeper| keeper == site).await?;
         self.settle().await;

@@ -60,6 +60,7 @@ impl Volumes {
         let own_changes = changes(&self.context.ledger).then(|()| sleep(PACE)).filter(move |()| {
             let (before, me) = (std::mem::replace(&mut seen, this.state()), &this.context.me);
             let is_same = seen.volumes_kept_at(me).eq(before.volumes_kept_at(me));
+            // The upgrade that makes the ledger record volumes has the site declare those that it keeps.
             std::future::ready(!is_same || seen.records_volumes() != before.records_volumes())
         });
         let keeper = self.context.keepers.define("volumes", "match this site's volumes with the ledger");

@@ -8,7 +8,6 @@ use godwit_access::view::Query;
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::report::{Report, Signal};
 use godwit_protocol::vehicle::{Fix, Position};
-use godwit_protocol::version::VOUCHER_RULES;
 use godwit_protocol::{Dbm, SiteId};
 use godwit_signals::Sample;
 
@@ -104,7 +103,7 @@ impl Session {
         }
         // Offers embed this report without signals, so that the ledger has none of the others.
         let is_due = self.measurements.vouched.is_none_or(|(to, at)| to != serving || at.elapsed() >= REPEAT);
-        if is_due && self.view.excerpt().rules() >= VOUCHER_RULES {
+        if is_due {
             self.measurements.vouched = Some((serving, Instant::now()));
             let voucher = Report { sequence: self.sequence.next(), at: self.clock.now(), signals: List::default() };
             self.links[&serving].channel.send_message(&Uplink::Report(self.sign(voucher)));

@@ -96,7 +96,7 @@ impl MoveRecord {
 }
 
 /// The obstacle of a stateless container with a lasting volume, in a mesh whose rules move no files.
-pub fn volume_stays(volume: &str) -> Obstacle {
+fn volume_stays(volume: &str) -> Obstacle {
     let object = format!("is stateless, and this mesh cannot move its volume {volume}");
     Obstacle::of_container(object, "run `godwit upgrade` first")
 }

@@ -14,16 +14,14 @@ use godwit_api::operation::revision::TrialOptions;
 use godwit_api::view::{ConstraintsView, Deploy, Revised};
 use godwit_containers::traits::StateOps;
 use godwit_ledger::pending::with_suffix;
-use godwit_ledger::refusal::Refusal;
 use godwit_ledger::state::State;
 use godwit_protocol::attributes::Attributes;
 use godwit_protocol::container::Kind as ContainerKind;
-use godwit_protocol::version::FLEET_RULES;
 use godwit_protocol::{ContainerId, ImageId, Millis};
 use tokio_util::sync::CancellationToken;
 
+use super::Commands;
 use super::owner::rolled_back;
-use super::{Commands, refused};
 use crate::activity::{Activity, Request};
 use crate::admission::Way;
 use crate::lifecycle::{Lifecycle, Origin};
@@ -41,9 +39,6 @@ fn refusal(reason: &str) -> ApiProblem {
 /// Refuses a container that cannot run twice for a moment.
 pub(super) fn check(state: &State, container: &ContainerId, deploy: &Deploy) -> Result<(), ApiProblem> {
     match deploy.start_first_obstacle() {
-        _ if state.rules() < FLEET_RULES => {
-            Err(refused(&Refusal::NeedsRules { needed: FLEET_RULES, rules: state.rules() }))
-        }
         _ if deploy.kind != ContainerKind::Stateless => Err(refusal("is not stateless")),
         _ if state.protected(container).is_some() => Err(refusal("is protected")),
         obstacle => obstacle.map(refusal).map_or(Ok(()), Err),
