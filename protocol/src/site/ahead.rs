@@ -47,6 +47,8 @@ pub(super) struct Following {
     backoff: BTreeMap<SiteId, Backoff>,
     /// An operator's migration that is queued until the waiting offer has ended.
     pub(super) migration: Option<Destination>,
+    /// The reason with which this site has withdrawn the open offer, if that is no failure of the predicted site.
+    withdrawal: Option<Reason>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -195,16 +197,20 @@ impl Site {
         }
         let timeout = if expected.is_some() { CONTRADICTED } else { UNCONFIRMED };
         let has_lapsed = now.since(*confirmed) > timeout || now.since(*opened) > LONGEST_WAIT;
-        let withdraw = |reason| Input::Withdraw(Reason::Failed(Text::clipped(reason)));
-        if is_paused || (self.draining && !arrived) {
-            withdraw(DISPLACED)
+        let (why, is_failure) = if is_paused || (self.draining && !arrived) {
+            (DISPLACED, false)
         } else if self.sources.get(offer).and_then(Source::winner).is_some_and(|winner| winner != site) {
-            withdraw("the predicted site did not win")
+            ("the predicted site did not win", true)
         } else if !arrived && (has_lapsed || serving.is_some()) {
-            withdraw(TURNED)
+            (TURNED, false)
         } else {
-            Input::Arrived(arrived)
+            return Input::Arrived(arrived);
+        };
+        let reason = Reason::Failed(Text::clipped(why));
+        if !is_failure {
+            self.following.entry(*container).or_default().withdrawal.get_or_insert_with(|| reason.clone());
         }
+        Input::Withdraw(reason)
     }
 
     /// Updates the [`Following`] state from a ledger event. Runs before the event changes containers and offers.
@@ -223,8 +229,9 @@ impl Site {
             }
             (Event::Ended { .. } | Event::Returned { .. }, Some(open)) if open.source == self.config.me => {
                 let Some(site) = open.body.approached() else { return };
-                let withdrawn = matches!(event, Event::Ended { reason: EndReason::Aborted(Reason::Failed(text)), .. }
-                    if [TURNED, DISPLACED].contains(&text.as_str()));
+                let own = self.following.get(&open.body.container).and_then(|its| its.withdrawal.as_ref());
+                let withdrawn =
+                    matches!(event, Event::Ended { reason: EndReason::Aborted(reason), .. } if Some(reason) == own);
                 self.back_off(now, open.body.container, site, !withdrawn);
             }
             _ => {}
@@ -234,7 +241,7 @@ impl Site {
     /// Starts or doubles the backoff after a failed offer to a site.
     pub(super) fn back_off(&mut self, now: Time, container: ContainerId, site: SiteId, failed: bool) {
         let following = self.following.entry(container).or_default();
-        following.waiting = None;
+        (following.waiting, following.withdrawal) = (None, None);
         following.backoff.retain(|_, last| now.since(last.since) < last.span.plus(LONGEST_BACKOFF));
         let span = following.backoff.get(&site).map_or(FIRST_BACKOFF, |last| last.span.plus(last.span));
         following.backoff.insert(site, Backoff { since: now, span: span.min(LONGEST_BACKOFF), failed });

@@ -1,9 +1,9 @@
 //! The only module that reads Godwit's own words: it turns a text into a typed cause where nothing but the text arrives.
 //!
-//! That happens in three places. Release 0.4.0 sends problems and the results of updates without their causes. The faults in a
-//! site's state report, and the reasons in the ledger, have a fixed encoding with only a text.
+//! Release 0.4.0 sends problems and the results of updates without their causes. The faults in a site's state report, the
+//! reasons in the ledger and the marker of a recovery have a fixed encoding that holds only a text.
 //!
-//! Invariant: the texts here are formats, which other sites send and compare. Do not reword them.
+//! Invariant: the texts here are formats, which other releases send, store and compare. Do not reword them.
 
 use godwit_protocol::record::bid::Reason;
 use serde::Deserialize;
@@ -56,6 +56,16 @@ pub fn complete_revised(mut revised: Revised) -> Revised {
 #[must_use]
 pub fn is_register_misfit(reason: &Reason) -> bool {
     matches!(reason, Reason::Failed(text) if text.as_str().contains("register state"))
+}
+
+/// The note in the marker of a recovery that starts the site's own ended containers again.
+pub const PROCESSES_GONE: &str =
+    "its processes have ended with their site, and no checkpoint of its newest files could be resumed";
+
+/// Whether the note in a recovery's marker, which may be older than this program, is [`PROCESSES_GONE`].
+#[must_use]
+pub fn is_restart_in_place(note: &str) -> bool {
+    note == PROCESSES_GONE
 }
 
 /// The fault of a container whose lease has run out.

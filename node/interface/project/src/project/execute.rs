@@ -25,9 +25,6 @@ const POLL: Duration = Duration::from_millis(250);
 /// The length of the run that ends a crash loop, as a site judges it.
 const STEADY: Duration = Duration::from_secs(60);
 
-/// The reason why a container without a health check does not become healthy.
-pub(super) const NO_CHECK: &str = "has no health check";
-
 /// The most containers that are created side by side. An engine mostly waits for the kernel while it starts one.
 const AT_ONCE: usize = 4;
 
@@ -342,8 +339,27 @@ async fn remove_old(api: &ApiClient, step: &mut Step<'_>, out: Out) -> Result<()
     Ok(())
 }
 
-pub(super) fn exited(code: i64) -> String {
-    format!("has exited with code {code}")
+/// Why a container does not meet a condition, in words that follow its name.
+#[derive(Debug, thiserror::Error)]
+pub enum Unmet {
+    #[error("is paused, because its site has no lease from the validators")]
+    Paused,
+    #[error("is unhealthy")]
+    Unhealthy,
+    #[error("has exited with code {0}")]
+    Exited(i64),
+    #[error("keeps exiting")]
+    KeepsExiting,
+    #[error("does not wake: {0}")]
+    DoesNotWake(String),
+    #[error("has fallen asleep before it has completed")]
+    Asleep,
+    #[error("has no health check")]
+    NoCheck,
+    #[error("is not ready after `--timeout`")]
+    Late,
+    #[error("is not deployed")]
+    Absent,
 }
 
 /// Says whether the wait for a container has ended, and why it will not meet the condition, if so. Wakes a sleeper.
@@ -352,30 +368,30 @@ pub async fn check_condition(
     found: &ContainerView,
     condition: Condition,
     is_late: bool,
-) -> Result<ControlFlow<Option<String>>, ApiError> {
+) -> Result<ControlFlow<Option<Unmet>>, ApiError> {
     let failure = match (condition, found.health, found.exit_code) {
         // A paused container fails its health check, and its dependant could not reach it.
-        _ if found.paused => is_late.then(|| "is paused, because its site has no lease from the validators".to_owned()),
+        _ if found.paused => is_late.then_some(Unmet::Paused),
         (Condition::Started, ..)
         | (Condition::Healthy, Some(Health::Healthy), _)
         | (Condition::Completed, _, Some(0)) => {
             return Ok(ControlFlow::Break(None));
         }
-        (Condition::Healthy, Some(Health::Unhealthy), _) => Some("is unhealthy".to_owned()),
-        (_, _, Some(code)) => Some(exited(code)),
+        (Condition::Healthy, Some(Health::Unhealthy), _) => Some(Unmet::Unhealthy),
+        (_, _, Some(code)) => Some(Unmet::Exited(code)),
         // A sleeper has no health, and may have been starting or unhealthy when it fell asleep.
         (Condition::Healthy, ..) if found.asleep => {
             let woken = api.act(Method::POST, &["v1", "containers", &found.container.to_string(), "wake"], &[]).await;
-            woken.err().filter(|_| is_late).map(|error| format!("does not wake: {error}"))
+            woken.err().filter(|_| is_late).map(|error| Unmet::DoesNotWake(error.to_string()))
         }
-        (Condition::Completed, ..) if found.asleep => Some("has fallen asleep before it has completed".to_owned()),
+        (Condition::Completed, ..) if found.asleep => Some(Unmet::Asleep),
         (Condition::Healthy, None, _) => {
             let command = spec_of(api, found).await?.options.health.and_then(|check| check.command);
-            command.is_none_or(|command| command.is_empty()).then(|| NO_CHECK.to_owned())
+            command.is_none_or(|command| command.is_empty()).then_some(Unmet::NoCheck)
         }
         _ => None,
     };
-    let failure = failure.or_else(|| is_late.then(|| "is not ready after `--timeout`".to_owned()));
+    let failure = failure.or(is_late.then_some(Unmet::Late));
     Ok(failure.map_or(ControlFlow::Continue(()), |failure| ControlFlow::Break(Some(failure))))
 }
 
@@ -387,14 +403,14 @@ pub(super) async fn await_condition(
     condition: Condition,
     flags: &ApplyFlags,
     out: Out,
-) -> Result<Option<String>, CliError> {
+) -> Result<Option<Unmet>, CliError> {
     let (until, bar) =
         (Instant::now() + Duration::from_millis(flags.timeout.0), out.progress(&format!("wait for {name}")));
     let api = &api.retrying();
     let failure = loop {
         let all = containers_of(api, project, flags.tenant.as_deref()).await?;
         let Some(found) = all.into_iter().find(|one| one.name == name) else {
-            break Some("is not deployed".to_owned());
+            break Some(Unmet::Absent);
         };
         if let ControlFlow::Break(failure) = check_condition(api, &found, condition, Instant::now() > until).await? {
             break failure;

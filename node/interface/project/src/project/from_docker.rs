@@ -12,7 +12,7 @@ use godwit_api::view::{ChangeOutcome, ContainerView, DockerContainerView, Docker
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::containers::{containers_of, is_admin};
-use super::execute::{CREATING, NO_CHECK, await_condition, execute, exited};
+use super::execute::{CREATING, Unmet, await_condition, execute};
 use super::losses::Sites;
 use super::plan::{Plan, Step};
 use super::{ApplyFlags, down, of_service};
@@ -328,7 +328,9 @@ async fn await_services(
     for name in running {
         if failure.is_none() {
             let reason = await_condition(api, &project.name, &name, Condition::Healthy, flags, out).await?;
-            failure = reason.filter(|reason| reason != NO_CHECK && *reason != exited(0)).map(|reason| (name, reason));
+            failure = reason
+                .filter(|reason| !matches!(reason, Unmet::NoCheck | Unmet::Exited(0)))
+                .map(|reason| (name, reason));
         }
     }
     let Some((name, reason)) = failure else { return Ok(()) };
@@ -339,7 +341,7 @@ async fn await_services(
 }
 
 /// Waits until no service exits any more. Returns the running containers' names, or the name of one that fails, with the reason.
-async fn settle(api: &ApiClient, project: &Project) -> Result<(Vec<String>, Option<(String, String)>), CliError> {
+async fn settle(api: &ApiClient, project: &Project) -> Result<(Vec<String>, Option<(String, Unmet)>), CliError> {
     let (mut before, mut failure) = (Vec::<ContainerView>::new(), None);
     for _ in 0..SETTLINGS_MAX {
         tokio::time::sleep(SETTLING).await;
@@ -360,7 +362,7 @@ async fn settle(api: &ApiClient, project: &Project) -> Result<(Vec<String>, Opti
         let Some(found) = ended.or_else(|| now.iter().find(is_unsettled)) else {
             return Ok((now.into_iter().map(|one| one.name).collect(), None));
         };
-        failure = Some((found.name.clone(), found.exit_code.map_or_else(|| "keeps exiting".to_owned(), exited)));
+        failure = Some((found.name.clone(), found.exit_code.map_or(Unmet::KeepsExiting, Unmet::Exited)));
         if ended.is_some() {
             break;
         }

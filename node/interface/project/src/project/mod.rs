@@ -29,7 +29,7 @@ use std::collections::BTreeSet;
 
 pub use containers::tenants_containers;
 pub use down::down;
-pub use execute::check_condition;
+pub use execute::{Unmet, check_condition};
 use godwit_api::view::{ChangeOutcome, ContainerView, ProjectAction as Action, ProjectChange, SiteView};
 use godwit_protocol::Millis;
 use plan::{Plan, Step};

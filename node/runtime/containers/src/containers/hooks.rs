@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use godwit_checkpoint::criu::Tree;
-use godwit_checkpoint::inventory::Obstacle;
+use godwit_checkpoint::inventory::{Obstacle, ObstacleKind};
 use godwit_protocol::ContainerId;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedMutexGuard};
@@ -33,7 +33,7 @@ const OWED: &str = "owed";
 const PAUSES: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(30));
 
 /// The remedy of an obstacle that the container's `before-move` hook may end.
-pub const LEFT_TO_HOOK: &str = "its before-move hook must end this";
+const LEFT_TO_HOOK: &str = "its before-move hook must end this";
 
 #[derive(Default)]
 pub(super) struct Hooks {
@@ -100,7 +100,7 @@ impl Config {
 pub(super) fn leave_to_hook(deploy: &Deploy, obstacles: &mut [Obstacle]) {
     let has_hook = !deploy.options.host.hooks.before_move.is_empty();
     for obstacle in obstacles.iter_mut().filter(|obstacle| has_hook && obstacle.process.is_some()) {
-        LEFT_TO_HOOK.clone_into(&mut obstacle.remedy);
+        (obstacle.kind, obstacle.remedy) = (ObstacleKind::Hook, LEFT_TO_HOOK.to_owned());
     }
 }
 

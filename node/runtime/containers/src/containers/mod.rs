@@ -69,7 +69,6 @@ use godwit_checkpoint::inventory::Terms;
 use godwit_checkpoint::precopy;
 use godwit_os::deadline::scaled;
 use godwit_protocol::{Address, ContainerId, Millis};
-pub use hooks::LEFT_TO_HOOK;
 pub use kept_volumes::{
     KEPT, keep_unnamed_volumes, kept_name, kept_volumes_dir, merge_kept_volumes, sweep_kept_volumes, unnamed_volume,
 };

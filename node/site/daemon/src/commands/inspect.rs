@@ -6,9 +6,8 @@ use godwit_api::caller::Caller;
 use godwit_api::error::ApiProblem;
 use godwit_api::operation::{Operation, Target};
 use godwit_api::view::{CheckView, ObstacleView, SpecView, StatsView, UsageView};
-use godwit_checkpoint::inventory::Obstacle;
+use godwit_checkpoint::inventory::{Obstacle, ObstacleKind};
 use godwit_containers::Movability;
-use godwit_containers::containers::LEFT_TO_HOOK;
 use godwit_containers::network::zone::Reach;
 use godwit_containers::traits::LifecycleOps;
 use godwit_daemon_routing::zones::zone;
@@ -68,7 +67,7 @@ impl Commands {
         if way == Ok(Some(MoveWay::Restart)) {
             found.obstacles.clear();
         }
-        let left_to_hook = Vec::from_iter(found.obstacles.extract_if(.., |it| it.remedy == LEFT_TO_HOOK));
+        let left_to_hook = Vec::from_iter(found.obstacles.extract_if(.., |it| it.kind == ObstacleKind::Hook));
         found.obstacles.extend(obstacle.into_iter().chain(way.is_err().then(|| {
             let object = "fits only sites with another driver, or without checkpoints for the device that it holds";
             Obstacle::of_container(object, "compare the devices in `godwit sites`")

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::future::try_join_all;
+use godwit_api::text_causes::{PROCESSES_GONE, is_restart_in_place};
 use godwit_config::storage::layout::{ACTIVATED, STANDBY};
 use godwit_config::storage::markers::Markers;
 use godwit_containers::migration::saved::Unpacked;
@@ -265,8 +266,6 @@ impl Protector {
         arrivals: Vec<Arrival>,
         allowed: Allowed,
     ) -> Result<RecoveryOutcome, Setback> {
-        const GONE: &str =
-            "its processes have ended with their site, and no checkpoint of its newest files could be resumed";
         let (runtime, members) = (&self.context.runtime, members_of(&arrivals));
         if members.iter().any(|member| self.awaits_undo(*member)) {
             return Err(Setback::unclear("its interrupted update is still being rolled back"));
@@ -279,7 +278,7 @@ impl Protector {
             }
         }
         if states.contains(&State::Running) {
-            if self.recovering().note(&container).is_some_and(|reason| reason == GONE) {
+            if self.recovering().note(&container).is_some_and(|reason| is_restart_in_place(&reason)) {
                 // The earlier attempt may have started only some.
                 self.start_own(&members).await?;
             }
@@ -297,11 +296,11 @@ impl Protector {
         if !allowed.may_restart {
             return Err(Setback::certain("its processes have ended"));
         }
-        self.begin_attempt(container, Some(GONE))?;
+        self.begin_attempt(container, Some(PROCESSES_GONE))?;
         let started = self.start_own(&members).await;
         let started =
             started.map_err(|setback| Setback { may_run: setback.may_run || self.retries_start(container), ..setback });
-        started.map(|()| RecoveryOutcome::Restarted(Text::clipped(GONE)))
+        started.map(|()| RecoveryOutcome::Restarted(Text::clipped(PROCESSES_GONE)))
     }
 
     /// Whether a failed start is tried again here, because passing the container on would give up its newest files.

@@ -272,3 +272,26 @@ pub(super) async fn remove(path: &Path) -> Result<(), Failure> {
         _ => Ok(()),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use godwit_checkpoint::inventory::{Obstacle, Remedy};
+
+    use super::*;
+
+    #[test]
+    fn the_kind_of_an_obstacle_and_not_its_words_makes_a_target_unfit() {
+        let target = SiteId([1; 32]);
+        for (action, kind, is_unfit) in [
+            (Action::Serve { target }, ObstacleKind::Terms, true),
+            (Action::Freeze { target }, ObstacleKind::Verifier, true),
+            (Action::Serve { target }, ObstacleKind::Container, false),
+            (Action::Freeze { target }, ObstacleKind::Container, false),
+            (Action::Restore, ObstacleKind::Verifier, false),
+        ] {
+            let cause = Obstacle::of_container("cannot take its memory there", Remedy(kind, "any advice")).into();
+            let failure = Failure::from(godwit_containers::Error { operation: "move", container: None, cause });
+            assert_eq!(matches!(failure.outcome(&action), Outcome::Unfit(_)), is_unfit, "{action:?} {kind:?}");
+        }
+    }
+}

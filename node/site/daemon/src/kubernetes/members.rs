@@ -70,7 +70,9 @@ impl MemberWork {
         let count = self.failed.map_or(1, |(_, count)| RETRY_STEPS_MAX.min(count + 1));
         // Each attempt has a new container id, which would make the same failure a new Event.
         let text = cause.to_string();
-        let reason = text.strip_prefix("deploy container ").and_then(|rest| Some(rest.split_once(": ")?.1));
+        let is_id = |word: &str| word.len() >= 8 && word.bytes().all(|byte| byte.is_ascii_hexdigit());
+        let after_id = text.split_once(": ").filter(|(head, _)| head.rsplit(' ').next().is_some_and(is_id));
+        let reason = after_id.map(|(_, reason)| reason);
         (self.failed, self.problem) = (Some((Instant::now(), count)), Some(reason.unwrap_or(&text).to_owned()));
     }
 

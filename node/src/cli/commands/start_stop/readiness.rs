@@ -31,7 +31,7 @@ pub(super) async fn await_goal(
         let now: ContainerView = api.get(&["v1", "containers", &id], &[]).await?;
         match check_condition(&api, &now, goal, false).await? {
             ControlFlow::Break(None) => return Ok(()),
-            ControlFlow::Break(Some(reason)) if began.elapsed() > scaled(GOSSIP_DELAY) => break reason,
+            ControlFlow::Break(Some(reason)) if began.elapsed() > scaled(GOSSIP_DELAY) => break reason.to_string(),
             _ if began.elapsed() > Duration::from_millis(TIMEOUT.0) => {
                 break format!("is not ready after {}", span(TIMEOUT));
             }
