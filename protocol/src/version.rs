@@ -38,9 +38,6 @@ pub const SCALE_RULES: u16 = 3;
 /// The rules that record the site of each named volume, also while no container uses it.
 pub const VOLUME_RULES: u16 = 4;
 
-/// The rules from which containers move as files: stopped, restarted, or stateless with their volumes.
-pub const FILE_RULES: u16 = 4;
-
 /// The rules whose validators pass their seats on, whose lost quorum can be recovered, and whose block time can be set back.
 pub const SEAT_RULES: u16 = 4;
 

@@ -439,7 +439,7 @@ fn has_all_files(hosts: &[Host], offer: &OfferId, container: &ContainerId, targe
 fn keeps_cgroup_version(before: &State, hosts: &[Host], container: &ContainerId, target: SiteId) -> Check {
     let cgroup = |site: SiteId| {
         let host = hosts.iter().find(|host| host.id == site && !host.lies)?;
-        Some(host.capabilities()?.host.cgroup)
+        Some(host.capabilities.host.cgroup)
     };
     let stateful = before.container(container).filter(|known| known.register.profile.kind == Kind::Stateful);
     match stateful.and_then(|known| cgroup(known.owner)).zip(cgroup(target)) {

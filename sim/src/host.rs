@@ -28,6 +28,9 @@ use crate::engine::{Copy, Engine};
 use crate::fleet_host::{FleetHost, FleetMemory};
 use crate::protection::HostProtection;
 
+/// The longest interval between two gossips of a site.
+const GOSSIP: Millis = Millis(5_000);
+
 /// What every simulated site has.
 pub const MEMORY: Bytes = Bytes(4096 << 20);
 /// What every simulated site has.
@@ -103,15 +106,14 @@ pub struct Host {
     /// The highest sequence number of its gossip. A node continues above it too, even if its clock was set back.
     gossiped: u64,
     config: Config,
-    /// Of the installed release, and of the one that runs. None is the first release.
-    installed: Option<Capabilities>,
-    running: Option<Capabilities>,
+    /// Of the installed release. A site restarts when it gets another.
+    pub(crate) capabilities: Capabilities,
 }
 
 impl Host {
-    /// A site that has not started, which gossips at this interval.
+    /// A site that has not started.
     #[must_use]
-    pub fn new(index: usize, key: SigningKey, skew: i64, gossip: Millis) -> Self {
+    pub fn new(index: usize, key: SigningKey, skew: i64, capabilities: Capabilities) -> Self {
         let id: SiteId = key.verifying_key().into();
         let octet = u8::try_from(index % 250).expect("below 250") + 1;
         let config = Config {
@@ -128,8 +130,8 @@ impl Host {
             limits: Limits { dwell: Millis(5_000), retry: Millis(10_000), ..Limits::default() },
             patience: Timeouts { prepare: Millis(90_000), ..Timeouts::default() },
             window: Millis(1_000),
-            gossip,
-            stale: Millis(3 * gossip.0),
+            gossip: GOSSIP,
+            stale: Millis(3 * GOSSIP.0),
         };
         Self {
             id,
@@ -156,20 +158,8 @@ impl Host {
             hands_over_early: false,
             gossiped: 0,
             config,
-            installed: None,
-            running: None,
+            capabilities,
         }
-    }
-
-    /// Installs a release, which runs from the next start on.
-    pub fn install(&mut self, capabilities: Capabilities) {
-        self.installed = Some(capabilities);
-    }
-
-    /// The capabilities of the release that was started last. None for the first release.
-    #[must_use]
-    pub fn capabilities(&self) -> Option<&Capabilities> {
-        self.running.as_ref()
     }
 
     /// The time that it uses: its system clock, or the mesh's time.
@@ -189,13 +179,12 @@ impl Host {
     /// # Errors
     /// [`BadWal`] if the replica refuses its own write-ahead log.
     pub fn start(&mut self, now: Time, state: &State) -> Result<(), BadWal> {
-        let mut site = Site::new(self.config.clone(), self.clock(now).0.max(self.gossiped));
-        self.running.clone_from(&self.installed);
-        if let Some(capabilities) = &self.running {
-            site = site.with_capabilities(capabilities.clone()).with_returns(self.wants_back);
-            site = site.with_coverage(self.coverage.clone()).with_mobility(Mobility::Predictive);
-            site = site.with_early_handoffs(self.hands_over_early);
-        }
+        let mut site = Site::new(self.config.clone(), self.clock(now).0.max(self.gossiped))
+            .with_capabilities(self.capabilities.clone())
+            .with_returns(self.wants_back)
+            .with_coverage(self.coverage.clone())
+            .with_mobility(Mobility::Predictive)
+            .with_early_handoffs(self.hands_over_early);
         let (forgot, archives) = (self.disk.forgot, self.retain.is_none());
         let config = replica::Config { forgot, archives, ..replica::Config::new(self.key.clone()) };
         let mut replica = Replica::new(config, state.clone(), &self.disk.log)?;

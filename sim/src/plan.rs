@@ -54,7 +54,7 @@ pub struct Plan {
     pub validators: usize,
     /// How many containers.
     pub containers: usize,
-    /// Whether the containers are protected. The mesh then has the newest rules, machines lose power, and clocks drift.
+    /// Whether the containers are protected. Machines then lose power, and clocks drift.
     pub protected: bool,
     /// What goes wrong.
     pub faults: Faults,
@@ -240,27 +240,13 @@ impl FromStr for Faults {
     }
 }
 
-/// The releases that a run's sites have.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Rollout {
-    /// All run the first release, under rules 1.
-    FirstRelease,
-    /// All run the newest release, and the mesh begins at its rules.
-    Newest,
-    /// All begin with the first release. They are upgraded one by one during the faults, and then the rules are.
-    Upgrade,
-}
-
 impl Plan {
-    /// The seed modulo 3 selects it.
+    /// Whether the sites begin with the last release and its rules, and are upgraded one by one during the faults. In the other runs
+    /// the mesh begins at the newest rules.
     #[must_use]
-    pub const fn rollout(&self) -> Rollout {
-        match self.seed % 3 {
-            _ if self.protected || self.seed >= ALONE_SEEDS => Rollout::Newest,
-            0 if self.seed < EARLY_SEEDS => Rollout::FirstRelease,
-            0 | 1 => Rollout::Newest,
-            _ => Rollout::Upgrade,
-        }
+    pub const fn upgrades(&self) -> bool {
+        // The seed modulo 9 selects the kinds of fleets.
+        if self.has_fleets() { self.seed % 4 == 2 } else { self.seed < ALONE_SEEDS && self.seed % 3 == 2 }
     }
 
     /// The value that operators give the mesh's `neighbours`, for one of the [`BOUNDED_SEEDS`].

@@ -19,7 +19,7 @@ use crate::check::{Checker, Violation};
 use crate::host::Host;
 use crate::links::Links;
 use crate::marks::{Mark, Marks};
-use crate::plan::{Dice, FLEET_SEEDS, Faults, PATIENCE, Plan, Rollout};
+use crate::plan::{Dice, FLEET_SEEDS, Faults, PATIENCE, Plan};
 use crate::witness::Witness;
 
 mod alone;
@@ -302,7 +302,7 @@ impl World {
     }
 
     fn settled(&self) -> Result<(), Violation> {
-        if self.plan.rollout() == Rollout::Upgrade && self.witness.state().rules() < NEWEST_RULES {
+        if self.witness.state().rules() < NEWEST_RULES {
             return Err(Violation("the mesh was never upgraded".to_owned()));
         }
         self.check_heard()?;

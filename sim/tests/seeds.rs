@@ -5,7 +5,7 @@ use godwit_sim::byzantine::Behaviour;
 use godwit_sim::campaign::{Total, Until, campaign};
 use godwit_sim::marks::Mark;
 use godwit_sim::plan::{
-    ALONE_SEEDS, BOUNDED_SEEDS, EARLY_SEEDS, FLEET_SEEDS, REBOOT_SEEDS, Rollout, SLEEP_SEEDS, STRANGER_SEEDS,
+    ALONE_SEEDS, BOUNDED_SEEDS, EARLY_SEEDS, FLEET_SEEDS, REBOOT_SEEDS, SLEEP_SEEDS, STRANGER_SEEDS,
 };
 use godwit_sim::world::Traffic;
 use godwit_sim::{Faults, Plan, Summary, World};
@@ -27,7 +27,7 @@ fn all(first: u64, runs: u64, plan: impl Fn(u64) -> Plan + Sync) -> Total {
 #[test]
 fn without_faults_every_award_is_handed_over() {
     // A rolling upgrade restarts sites, which is a fault.
-    for plan in (0..6).map(|seed| Plan::new(seed, Faults::NONE)).filter(|plan| plan.rollout() != Rollout::Upgrade) {
+    for plan in (0..6).map(|seed| Plan::new(seed, Faults::NONE)).filter(|plan| !plan.upgrades()) {
         let summary = run(plan);
         assert_eq!(summary.violations, Vec::<String>::new());
         assert!(summary.received > 0, "{summary:?}");
@@ -177,7 +177,6 @@ fn promises_hold_whatever_goes_wrong() {
 #[test]
 fn no_site_is_served_a_container_that_excludes_it() {
     let total = all(0, 8, |n| {
-        // These seeds begin with the newest rules.
         let (seed, liars) = (3 * n + 1, vec![(0, Behaviour::Trespasser), (4, Behaviour::Trespasser)]);
         Plan { liars, protected: n % 4 == 0, active: Millis(60_000), ..Plan::new(seed, Faults::drawn(seed)) }
     });

@@ -13,11 +13,10 @@ use super::{World, container};
 use crate::byzantine::Behaviour;
 use crate::check::Violation;
 use crate::marks::Mark;
-use crate::plan::Rollout;
 
 impl World {
     fn has_operators(&self) -> bool {
-        self.plan.rollout() == Rollout::Newest && self.plan.liars.iter().any(|(_, lie)| *lie == Behaviour::Trespasser)
+        self.plan.liars.iter().any(|(_, lie)| *lie == Behaviour::Trespasser)
     }
 
     /// The constraints of a container that began at an honest site.

@@ -4,7 +4,6 @@ use godwit_ledger::block::Height;
 use godwit_protocol::bounded::List;
 use godwit_protocol::report::{Report, Signal};
 use godwit_protocol::site::OperatorCommand;
-use godwit_protocol::version::FILE_RULES;
 use godwit_protocol::{Bytes, Dbm, Millis, Signed};
 
 use super::{Happening, World, container};
@@ -77,7 +76,7 @@ impl World {
                 && !self.spares(&container)
             {
                 // In a move of files, the container's counter stands for the data in its volumes.
-                let wish = if self.witness.state().rules() >= FILE_RULES && (self.now.0 / 1_000).is_multiple_of(5) {
+                let wish = if (self.now.0 / 1_000).is_multiple_of(5) {
                     OperatorCommand::Restart { container, prefer, is_only: false }
                 } else {
                     OperatorCommand::Migrate { container, prefer }

@@ -8,16 +8,17 @@ use godwit_protocol::container::{Image, Kind, Mode, Profile};
 use godwit_protocol::record::membership::{Change, Member, Role};
 use godwit_protocol::record::register::{Register, Retire};
 use godwit_protocol::site::OperatorCommand;
-use godwit_protocol::version::{FIRST_RULES, NEWEST_RULES};
+use godwit_protocol::version::NEWEST_RULES;
 use godwit_protocol::{Address, Bytes, ContainerId, ImageId, Message, Millis};
 
 use super::vehicle::Vehicle;
+use super::rollout::{LAST_RULES, capabilities};
 use super::{CLOCK_BOUND, FOUNDED, Happening, Summary, World, container};
 use crate::check::{Checker, Violation};
 use crate::engine::Copy;
 use crate::host::{CONTAINER_CPU, CONTAINER_MEMORY, Host, RETAINED};
 use crate::links::Links;
-use crate::plan::{Dice, Faults, Plan, Rollout};
+use crate::plan::{Dice, Faults, Plan};
 use crate::witness::Witness;
 
 /// Every so many containers one is stateless.
@@ -38,13 +39,11 @@ impl World {
     pub fn new(plan: Plan, with_trace: bool) -> Self {
         let mut dice = Dice::new(plan.seed);
         let skew = u64::from(plan.faults.skew);
-        // Without neighbourhoods, gossip of everybody to everybody would be most of the work in a large mesh.
-        let all_pairs = if plan.rollout() == Rollout::FirstRelease { plan.sites as u64 } else { 0 };
-        let gossip = Millis((all_pairs * 100).max(5_000));
+        let rules = if plan.upgrades() { LAST_RULES } else { NEWEST_RULES };
         let mut hosts: Vec<Host> = (0..plan.sites)
             .map(|index| {
                 let off = i64::try_from(dice.below(2 * skew + 1)).expect("small") - i64::try_from(skew).expect("small");
-                Host::new(index, key(b"site", index), off, gossip)
+                Host::new(index, key(b"site", index), off, capabilities(rules))
             })
             .collect();
         hosts.sort_by_key(|host| host.id);
@@ -72,7 +71,6 @@ impl World {
             clock_bound_ms: CLOCK_BOUND.0,
             members: List::first(hosts.iter().enumerate().map(|(at, host)| member(host, at < founders))),
         };
-        let rules = if plan.rollout() == Rollout::Newest { NEWEST_RULES } else { FIRST_RULES };
         let genesis = VersionedGenesis { rules, body };
         let mut world = Self {
             // The seats of such a mesh are its own, and its operator's mandates name keys.

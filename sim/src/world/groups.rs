@@ -17,7 +17,6 @@ use super::{World, container};
 use crate::check::Violation;
 use crate::host::FOLLOWER_MEMORY;
 use crate::marks::Mark;
-use crate::plan::Rollout;
 
 /// The groups as the ledger's events describe them.
 #[derive(Debug, Default)]
@@ -31,10 +30,9 @@ pub(super) struct Groups {
 }
 
 impl World {
-    /// Every other container leads a group, in half of the runs that begin with the newest rules.
+    /// Every other container leads a group, in half of the runs.
     pub(super) fn led_group(&self, id: &ContainerId) -> Option<GroupMember> {
-        let has_groups = self.plan.rollout() == Rollout::Newest
-            && self.plan.seed / 100 % 2 == 1
+        let has_groups = self.plan.seed / 100 % 2 == 1
             && !self.plan.works_alone()
             && !self.plan.has_fleets();
         let leads = has_groups && (0..self.plan.containers).step_by(2).any(|index| container(index) == *id);
@@ -137,7 +135,7 @@ mod tests {
     #[test]
     fn a_group_stays_whole_whatever_goes_wrong() {
         let mut marks = Marks::default();
-        // These seeds begin with the newest rules, and have groups.
+        // These seeds have groups.
         for seed in (100..136).step_by(3) {
             let mut world = World::new(Plan { protected: seed % 2 == 0, ..Plan::drawn(seed) }, false);
             assert_eq!(world.go(), Ok(()), "seed {seed}");

@@ -10,7 +10,6 @@ use godwit_protocol::attributes::Attributes;
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::operator::Home;
 use godwit_protocol::record::register::Register;
-use godwit_protocol::version::TAGGED_RULES;
 use godwit_protocol::{Event, Hash, Message, Millis, SiteId, decode, encode, site};
 
 use super::rollout::records_of;
@@ -30,15 +29,12 @@ impl World {
         }
         let group = self.led_group(&register.container);
         let name = group.as_ref().map_or(&register.name, |group| &group.name).clone();
-        let mut message = Message::Register(Register { name, ..(*register).clone() });
-        if self.witness.state().rules() >= TAGGED_RULES {
-            // All containers have one name, so each gets a tenant of its own. A group's scope must be the same at all sites.
-            let (site, tenant) = (self.hosts[at].id, Some(Text::clipped(&register.container.to_string())));
-            let home = if group.is_some() { self.group_home(site) } else { Home { site, mandate: None, tenant } };
-            let constraints = self.confinement(&register.container);
-            let attributes = group.iter().fold(Attributes::default().with(&home), Attributes::with);
-            message = message.with_attributes(constraints.iter().fold(attributes, Attributes::with));
-        }
+        // All containers have one name, so each gets a tenant of its own. A group's scope must be the same at all sites.
+        let (site, tenant) = (self.hosts[at].id, Some(Text::clipped(&register.container.to_string())));
+        let home = if group.is_some() { self.group_home(site) } else { Home { site, mandate: None, tenant } };
+        let attributes = group.iter().fold(Attributes::default().with(&home), Attributes::with);
+        let attributes = self.confinement(&register.container).iter().fold(attributes, Attributes::with);
+        let message = Message::Register(Register { name, ..(*register).clone() }).with_attributes(attributes);
         self.put(REGISTER_AGAIN, Happening::Register(at, register));
         self.write(at, message)
     }
@@ -229,7 +225,7 @@ impl World {
                 let verified = record.verify(&self.mesh);
                 let record: VerifiedRecord = verified.map_err(|bad| Violation(format!("site {at} gossips: {bad}")))?;
                 let record = Arc::new(record);
-                self.gossip(at, |_, to| Some(Happening::Gossiped(to, Arc::clone(&record))));
+                self.gossip(at, |to| Happening::Gossiped(to, Arc::clone(&record)));
             }
             Effect::Misbehaved { site, what } => self.suspect(at, site, &what)?,
             Effect::Accuse(evidence) => {

@@ -165,7 +165,7 @@ impl World {
         news.capacity = Some((*signed).clone().into_signed());
         self.near[at].last.capacity.clone_from(&news.capacity);
         if !self.tell_audience(at, &news) {
-            self.gossip(at, |_, to| Some(Happening::Hear(to, Arc::clone(&signed))));
+            self.gossip(at, |to| Happening::Hear(to, Arc::clone(&signed)));
         }
     }
 
@@ -175,7 +175,7 @@ impl World {
         news.announcement = Some((*signed).clone().into_signed());
         self.near[at].last.announcement.clone_from(&news.announcement);
         if !self.tell_audience(at, &news) {
-            self.gossip(at, |host, to| host.capabilities().map(|_| Happening::Announced(to, Arc::clone(&signed))));
+            self.gossip(at, |to| Happening::Announced(to, Arc::clone(&signed)));
         }
     }
 
@@ -187,7 +187,7 @@ impl World {
         let announcement = Announcement { attributes: announcement.attributes.with(&summary), ..announcement };
         let signed = Arc::new(Signed::sign(&self.mesh, &self.hosts[at].key, announcement).expect("small"));
         self.near[at].summaries.insert(signed.author, Arc::clone(&signed));
-        self.gossip(at, |host, to| host.capabilities().map(|_| Happening::Summarised(to, Arc::clone(&signed))));
+        self.gossip(at, |to| Happening::Summarised(to, Arc::clone(&signed)));
     }
 
     pub(super) fn hear_capacity(&mut self, at: usize, capacity: Verified<Capacity>) -> Result<(), Violation> {
@@ -198,9 +198,6 @@ impl World {
 
     pub(super) fn hear_news(&mut self, from: usize, at: usize, news: News) -> Result<(), Violation> {
         let forged = |bad| Violation(format!("the news of site {from}: {bad}"));
-        if self.hosts[at].capabilities().is_none() {
-            return Ok(());
-        }
         if let Some(capacity) = news.capacity {
             self.hear_capacity(at, capacity.verify(&self.mesh).map_err(forged)?)?;
         }

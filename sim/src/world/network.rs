@@ -8,7 +8,6 @@ use godwit_protocol::{Millis, SiteId};
 
 use super::{Happening, World};
 use crate::check::Violation;
-use crate::host::Host;
 
 /// About as long as a record, a word or a gossip is with what carries it.
 pub(super) const RECORD: usize = 400;
@@ -42,12 +41,10 @@ impl World {
 
     /// Gossips to the sites for which `make` has something. While all pairs connect, that takes one hop. In a large mesh it
     /// spreads over the connections that there are.
-    pub(super) fn gossip(&mut self, from: usize, make: impl Fn(&Host, usize) -> Option<Happening>) {
+    pub(super) fn gossip(&mut self, from: usize, make: impl Fn(usize) -> Happening) {
         if self.witness.state().neighbourhood_bound().is_none() {
             for to in self.others(from) {
-                if let Some(happening) = make(&self.hosts[to], to) {
-                    self.deliver(from, to, RECORD, |_| happening.clone());
-                }
+                self.deliver(from, to, RECORD, |_| make(to));
             }
             return;
         }
@@ -60,9 +57,8 @@ impl World {
                 if !is_open || !self.hosts[to].is_up() || self.dice.chance(self.faults.loss) {
                     continue;
                 }
-                let Some(happening) = make(&self.hosts[to], to) else { continue };
                 let after = so_far.plus(self.delay());
-                self.put(after, happening);
+                self.put(after, make(to));
                 *has_heard = true;
                 relays.extend((!self.hosts[to].isolates()).then_some((to, after)));
             }

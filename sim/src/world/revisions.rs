@@ -137,7 +137,6 @@ mod tests {
 
     #[test]
     fn updates_and_handoffs_exclude_each_other_whatever_goes_wrong() {
-        // These seeds begin with the newest rules.
         for seed in (691..709).step_by(3) {
             let mut world = World::new(Plan { protected: seed % 2 == 0, ..Plan::drawn(seed) }, false);
             assert_eq!(world.go(), Ok(()), "seed {seed}");

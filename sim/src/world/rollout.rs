@@ -1,7 +1,6 @@
 //! Rolling upgrades: operators install the newest release site by site, upgrade the rules, and then set parameters.
 //!
-//! A site of the first release is modelled by what it lacks: it announces nothing and drops every message that it could not
-//! decode.
+//! A site of the last release announces that release's rules, and drops every message that needs newer ones.
 
 use godwit_ledger::record::SignedRecord;
 use godwit_ledger::replica::{LedgerMessage, Mention};
@@ -10,39 +9,35 @@ use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::neighbourhood::NEIGHBOURS;
 use godwit_protocol::parameters::Setting;
 use godwit_protocol::record::amendment::{Amendment, MeshChange, MeshProposal};
-use godwit_protocol::version::{Capabilities, FIRST_RULES, NEWEST_RULES, RestoreHost, Software, Streams};
+use godwit_protocol::version::{Capabilities, NEWEST_RULES, RestoreHost, Software, Streams};
 use godwit_protocol::{Message, Millis};
 
 use super::{Happening, World};
 use crate::check::Violation;
 use crate::host::Host;
 use crate::marks::Mark;
-use crate::plan::Rollout;
+
+/// The newest rules of the last release.
+pub(super) const LAST_RULES: u16 = NEWEST_RULES - 1;
 
 /// The interval at which operators try to upgrade the rules.
 const AGAIN: Millis = Millis(4_000);
 
-/// In a mesh that begins at the newest rules and has this many sites, the last one has cgroup v1.
+/// In a mesh of this many sites, the last one has cgroup v1.
 const MIXED_CGROUPS: usize = 6;
 
 impl World {
-    /// Gives every site its first release, and schedules the rollout.
+    /// Schedules the installation of the newest release, and the operators' amendments.
     pub(super) fn plan_rollout(&mut self) {
         let sites = self.hosts.len();
-        match self.plan.rollout() {
-            Rollout::FirstRelease => return,
-            Rollout::Newest => {
-                let is_mixed = sites >= MIXED_CGROUPS && !self.plan.has_fleets();
-                for (at, host) in self.hosts.iter_mut().enumerate() {
-                    host.install(capabilities(if is_mixed && at == sites - 1 { 1 } else { 2 }));
-                }
-            }
-            Rollout::Upgrade => {
-                for at in 0..sites {
-                    let latest = if at < self.plan.validators { self.plan.active.0 / 3 } else { self.plan.active.0 };
-                    let after = Millis(self.dice.below(latest));
-                    self.put(after, Happening::Install(at));
-                }
+        if sites >= MIXED_CGROUPS && !self.plan.has_fleets() {
+            self.hosts[sites - 1].capabilities.host.cgroup = 1;
+        }
+        if self.plan.upgrades() {
+            for at in 0..sites {
+                let latest = if at < self.plan.validators { self.plan.active.0 / 3 } else { self.plan.active.0 };
+                let after = Millis(self.dice.below(latest));
+                self.put(after, Happening::Install(at));
             }
         }
         self.put(AGAIN, Happening::Amend);
@@ -50,10 +45,10 @@ impl World {
 
     /// An operator installs the newest release and restarts the site.
     pub(super) fn install(&mut self, at: usize) -> Result<(), Violation> {
-        if self.witness.state().rules() > FIRST_RULES {
+        if self.witness.state().rules() == NEWEST_RULES {
             self.mark(Mark::InstalledLate);
         }
-        self.hosts[at].install(capabilities(2));
+        self.hosts[at].capabilities.software.newest_rules = NEWEST_RULES;
         if self.hosts[at].is_up() { self.restart(at) } else { Ok(()) }
     }
 
@@ -111,22 +106,30 @@ impl World {
         }
     }
 
-    /// Whether a site's release can decode these records.
+    /// Whether a site's release has the rules that these records need or bring.
     pub(super) fn decodes<'a>(&self, at: usize, mut records: impl Iterator<Item = &'a SignedRecord>) -> bool {
-        self.hosts[at].capabilities().is_some()
-            || !records.any(|record| {
-                matches!(record.body.message, Message::Amend(_)) || record.body.message.since_rules() > FIRST_RULES
-            })
+        let needed = |message: &Message| match message.untagged() {
+            Message::Amend(Amendment { proposal: MeshProposal { change: MeshChange::Upgrade { rules }, .. }, .. }) => *rules,
+            _ => message.since_rules(),
+        };
+        self.supports(at, NEWEST_RULES) || records.all(|record| self.supports(at, needed(&record.body.message)))
     }
 
-    /// Whether a site's release can decode a replica's message.
+    /// Whether a site's release has the rules of a replica's message.
     pub(super) fn decodes_message(&self, at: usize, message: &LedgerMessage) -> bool {
-        let is_too_new = match message {
-            LedgerMessage::Snapshot(Some(offer)) => self.witness.state_at(offer.header.height).rules() > FIRST_RULES,
-            LedgerMessage::Proposal(proposed) => proposed.header.rules > FIRST_RULES,
-            _ => false,
+        if self.supports(at, NEWEST_RULES) {
+            return true;
+        }
+        let rules = match message {
+            LedgerMessage::Snapshot(Some(offer)) => self.witness.state_at(offer.header.height).rules(),
+            LedgerMessage::Proposal(proposed) => proposed.header.rules,
+            _ => LAST_RULES,
         };
-        self.hosts[at].capabilities().is_some() || (!is_too_new && self.decodes(at, records_of(message).into_iter()))
+        self.supports(at, rules) && self.decodes(at, records_of(message).into_iter())
+    }
+
+    fn supports(&self, at: usize, rules: u16) -> bool {
+        self.hosts[at].capabilities.software.newest_rules >= rules
     }
 }
 
@@ -154,10 +157,11 @@ pub(super) fn records_of(message: &LedgerMessage) -> Vec<&SignedRecord> {
     }
 }
 
-fn capabilities(cgroup: u8) -> Capabilities {
+/// The capabilities of the release with these newest rules.
+pub(super) fn capabilities(newest_rules: u16) -> Capabilities {
     Capabilities {
-        software: Software { version: Text::clipped("simulated"), newest_rules: NEWEST_RULES },
+        software: Software { version: Text::clipped("simulated"), newest_rules },
         streams: Streams::default(),
-        host: RestoreHost { cgroup, page_size: 4096, criu: 31_700 },
+        host: RestoreHost { cgroup: 2, page_size: 4096, criu: 31_700 },
     }
 }

@@ -1,4 +1,4 @@
-//! A vehicle on a road along the sites, in meshes of rules 2, and the checker of offers that wait for it.
+//! A vehicle on a road along the sites, and the checker of offers that wait for it.
 //!
 //! It drives through the cells, turns back, waits at edges and loses coverage. Its messages reach its serving site late,
 //! twice or never, by the run's faults.
@@ -12,13 +12,12 @@ use godwit_protocol::handoff::direct::DirectMessage;
 use godwit_protocol::policy::mobility;
 use godwit_protocol::report::{Report, Signal};
 use godwit_protocol::vehicle::{Attachment, Fix, Position};
-use godwit_protocol::version::TAGGED_RULES;
 use godwit_protocol::{ClientId, ContainerId, Dbm, Millis, Signable, Signed, Time, site};
 
 use super::{Happening, World, container};
 use crate::check::Violation;
 use crate::marks::Mark;
-use crate::plan::{Dice, Plan, Rollout};
+use crate::plan::{Dice, Plan};
 
 /// The interval of its reports.
 const STEP: Millis = Millis(250);
@@ -32,7 +31,7 @@ const HYSTERESIS: i16 = 3;
 
 /// The vehicle, which is the client of one container.
 pub(super) struct Vehicle {
-    /// Its own, so that it changes nothing under rules 1.
+    /// Its own, so that the vehicle changes no other draw.
     dice: Dice,
     /// The index of its key and of its container.
     client: usize,
@@ -108,15 +107,14 @@ impl World {
         for (at, host) in self.hosts.iter_mut().enumerate() {
             host.coverage.position = Some(position(at * CELL));
         }
-        if self.plan.rollout() != Rollout::FirstRelease && !self.clients.is_empty() && !self.plan.has_fleets() {
+        if !self.clients.is_empty() && !self.plan.has_fleets() {
             self.put(STEP, Happening::Drive);
         }
     }
 
     /// Whether a random request spares the vehicle's container. Most do, or it would never get to follow the vehicle.
     pub(super) fn spares(&mut self, id: &ContainerId) -> bool {
-        let drives = self.witness.state().rules() >= TAGGED_RULES && *id == container(self.vehicle.client);
-        drives && self.vehicle.dice.chance(9_000)
+        *id == container(self.vehicle.client) && self.vehicle.dice.chance(9_000)
     }
 
     pub(super) fn drive_vehicle(&mut self) {
@@ -125,7 +123,7 @@ impl World {
         if now <= self.until.after(STEP) {
             self.put(STEP, Happening::Drive);
         }
-        if now >= self.until || self.witness.state().rules() < TAGGED_RULES {
+        if now >= self.until {
             return;
         }
         let vehicle = &mut self.vehicle;
@@ -181,13 +179,9 @@ impl World {
         }
     }
 
-    /// Gives a site an attachment or a fix, which the first release cannot decode.
+    /// Gives a site an attachment or a fix.
     pub(super) fn told_of_vehicle(&mut self, from: usize, at: usize, message: DirectMessage) -> Result<(), Violation> {
-        if self.witness.state().rules() < TAGGED_RULES {
-            return Err(Violation(format!("site {from} sends a vehicle's message under rules 1")));
-        }
         let input = match message {
-            _ if self.hosts[at].capabilities().is_none() => return Ok(()),
             DirectMessage::Attachment(signed) => signed.verify(&self.mesh).map(site::Input::Attached),
             DirectMessage::Fix(signed) => signed.verify(&self.mesh).map(site::Input::Fix),
             _ => return Ok(()),

@@ -59,8 +59,7 @@ impl World {
         let known = self.witness.state().container(&container);
         let is_stateless = known.is_some_and(|known| known.register.profile.kind == Kind::Stateless);
         let host = &mut self.hosts[at];
-        // The first release keeps none.
-        if is_stateless || !host.is_up() || asked.life != host.life || host.capabilities().is_none() {
+        if is_stateless || !host.is_up() || asked.life != host.life {
             return Ok(());
         }
         match (asked.task.action, before, outcome) {
