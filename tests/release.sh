@@ -1,7 +1,5 @@
 #!/usr/bin/env bash
-# Builds `godwit` and `godwit-runtime` of a released commit from the git history, and prints their directory.
-#
-#   tests/release.sh COMMIT   the releases are 539b261, bf16ee0, 78b6a515, 5fa9fb9b and 6dc1ea47
+# Builds `godwit` and `godwit-runtime` of the last release from the git history, and prints their directory.
 #
 # Build the workspace first: the release then reuses its compiled dependencies. The programs have no dashboard,
 # and stay in $GODWIT_CACHE (default /var/cache/godwit-build).
@@ -9,6 +7,9 @@ set -euo pipefail
 cd -P "$(dirname "$0")/.."
 # shellcheck source=deploy/lib/cargo.sh
 . deploy/lib/cargo.sh
+
+# Release 0.4.0.
+commit=6dc1ea47
 
 check_history() {
   git cat-file -e "$commit^{commit}" 2>/dev/null && return
@@ -34,13 +35,10 @@ build() {
   mv "$work/installing" "$work/bin"
 }
 
-case $#:${1:-} in
-  1:[0-9a-f]*) commit=$1 ;;
-  *)
-    sed -n '2,7s/^# \{0,1\}//p' "$0" >&2
-    exit 2
-    ;;
-esac
+if (($# > 0)); then
+  sed -n '2,5s/^# \{0,1\}//p' "$0" >&2
+  exit 2
+fi
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 is_cache_writable || CACHE=$target
 work=$(realpath -m "$CACHE")/release-$commit

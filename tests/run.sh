@@ -35,8 +35,6 @@ LAB='(binary(/^lab/) or (binary(released) and test(/^lab::/)))'
 FAULTS='(package(godwit-tests) and test(/^(early|kill|faults)::/))'
 AGE='(package(godwit-tests) and test(/^age::/))'
 KUBERNETES='(package(godwit-tests) and test(/^kubernetes::/))'
-# The released commits, which tests/lab/upgrade.rs runs beside this one.
-RELEASES=(539b261 bf16ee0 78b6a515 5fa9fb9b 6dc1ea47)
 target=${CARGO_TARGET_DIR:-target}
 
 # Errors say in words where they come from.
@@ -114,11 +112,6 @@ build() {
 doc_tests() {
   step "examples in the documentation"
   cargo test --doc --quiet -p godwit -p godwit-client -p godwit-tests -p godwit-released --features godwit-sim/planted
-}
-
-build_releases() {
-  local commit
-  for commit in "${RELEASES[@]}"; do tests/release.sh "$commit"; done
 }
 
 prepare_browser() {
@@ -238,6 +231,13 @@ SUITE=("${SELECTION[@]}" --tests --profile suite)
 # other_tests PART FILTER: those that the default suite leaves out.
 other_tests() { with_causes remaining_tests "$1" "not default() and ($2)" "${SUITE[@]}" --ignore-default-filter; }
 
+# Reads the JUnit report of the last run.
+slowest_tests() {
+  step "the ten slowest tests"
+  sed -n 's/.*<testcase name="\([^"]*\)" classname="\([^"]*\)".* time="\([0-9.]*\)".*/\3 \2 \1/p' "$target/nextest/suite/junit.xml" |
+    sort -rn | awk 'NR <= 10 { printf "%5.0f s  %s %s\n", $1, $2, $3 }'
+}
+
 default_suite() {
   local filter='all()'
   prepare_compose
@@ -268,10 +268,11 @@ part() {
   case $1 in
     default | no-lab)
       default_suite
+      slowest_tests
       has_compose || step "Compose files were NOT COMPARED with Compose: install micromamba, or set GODWIT_COMPOSE to docker-compose"
       ;;
     slow) build; tests/lint-crates.sh; prepare_lemonldap; other_tests slow "not $LAB" ;;
-    lab) build; prepare_lab; prepare_compose; prepare_applications; prepare_services; prepare_s3; prepare_traefik; build_releases; other_tests lab "$LAB and not ($FAULTS or $AGE or $KUBERNETES)" ;;
+    lab) build; prepare_lab; prepare_compose; prepare_applications; prepare_services; prepare_s3; prepare_traefik; tests/release.sh; other_tests lab "$LAB and not ($FAULTS or $AGE or $KUBERNETES)" ;;
     faults) build; prepare_lab; other_tests faults "$LAB and $FAULTS" ;;
     age) build; prepare_lab; age_a_mesh ;;
     kubernetes) build; prepare_lab; prepare_kubernetes; other_tests kubernetes "$LAB and $KUBERNETES" ;;

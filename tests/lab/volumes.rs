@@ -9,7 +9,6 @@ use serde_json::{Value, json};
 
 use crate::alone::{deploy, says};
 use crate::applying::MAKE_IMAGE;
-use crate::upgrade::{THIRD_RELEASE, install_release, install_this_release};
 
 const PROJECT: &str = "
 name: shop
@@ -23,11 +22,9 @@ const READ: &str = "godwit exec shop-db cat /data/x";
 const DROP_VOLUME: &str = "sed 's/, volumes: .data:.data.//' compose.yaml | godwit apply -f -";
 
 /// A mesh whose further sites were invited with these options, and all have the project's file and image.
-fn mesh_with(joiners: &[&[&str]], release: Option<&str>) -> Result<Mesh> {
+fn mesh_with(joiners: &[&[&str]]) -> Result<Mesh> {
     let lab = Lab::up(1 + joiners.len(), &[])?;
     let nodes: Vec<_> = (1..=1 + joiners.len()).map(|number| Node::in_lab(&lab.site(number))).collect();
-    // Only an earlier release founds a mesh of its rules.
-    release.map_or(Ok(()), |commit| install_release(&nodes, commit))?;
     let mut mesh = Mesh::up(nodes[0].clone(), &Settings::default())?;
     for (node, options) in nodes[1..].iter().zip(joiners) {
         run(&mut setup::command(node, &["join", &setup::invite(&nodes[0], options)?], &Settings::default())?)?;
@@ -36,7 +33,6 @@ fn mesh_with(joiners: &[&[&str]], release: Option<&str>) -> Result<Mesh> {
     for node in &mesh.nodes {
         says(node, MAKE_IMAGE, "sha256")?;
         node.put("/tmp/compose.yaml", PROJECT.as_bytes())?;
-        release.map_or(Ok(()), |_| install_this_release(&mesh, node))?;
     }
     Ok(mesh)
 }
@@ -55,7 +51,7 @@ fn soon(mesh: &Mesh, node: &Node, script: &str, expected: &str) -> Result<String
 
 #[test]
 fn a_volume_moves_whole_and_a_site_that_leaves_takes_none_with_it() -> Result<()> {
-    let mesh = mesh_with(&[&[]], None)?;
+    let mesh = mesh_with(&[&[]])?;
     let [s1, s2] = [1, 2].map(|number| mesh.node(number));
     says(s1, &format!("godwit apply; {WRITE}; ! godwit volume move shop_data --to s2"), "godwit migrate shop-db")?;
     let odd =
@@ -85,7 +81,7 @@ fn a_volume_moves_whole_and_a_site_that_leaves_takes_none_with_it() -> Result<()
 
 #[test]
 fn a_project_has_its_data_after_down_and_leave() -> Result<()> {
-    let mesh = mesh_with(&[&[]], None)?;
+    let mesh = mesh_with(&[&[]])?;
     let [s1, s2] = [1, 2].map(|number| mesh.node(number));
     says(s2, &format!("godwit apply; {WRITE}; godwit down; {}", as_root(s2, "leave")), "has left")?;
     says(s1, &format!("godwit apply; {READ}; godwit stop shop"), "kept")?;
@@ -108,7 +104,7 @@ fn a_purge_keeps_the_data_and_prints_how_to_delete_it(node: &Node) -> Result<()>
 
 #[test]
 fn a_rollback_gets_its_volume_after_the_operator_key_was_replaced() -> Result<()> {
-    let mesh = mesh_with(&[], None)?;
+    let mesh = mesh_with(&[])?;
     let s1 = mesh.node(1);
     says(s1, &format!("godwit apply; {WRITE}; {}", as_root(s1, "operator replace")), "")?;
     soon(&mesh, s1, READ, "kept")?;
@@ -131,7 +127,7 @@ fn rollback_awaits_a_silent_site(mesh: &Mesh) -> Result<()> {
 
 #[test]
 fn a_rollback_waits_for_the_volume_that_a_silent_site_keeps() -> Result<()> {
-    let mesh = mesh_with(&[&[]], None)?;
+    let mesh = mesh_with(&[&[]])?;
     rollback_awaits_a_silent_site(&mesh)?;
     says(mesh.node(1), &format!("godwit volume move shop_data --to s1; godwit rollback shop-db; {READ}"), "kept")
         .map(drop)
@@ -155,7 +151,7 @@ fn a_namesake_is_chosen(mesh: &Mesh) -> Result<()> {
 
 #[test]
 fn of_two_volumes_of_one_name_neither_is_used_until_one_is_chosen() -> Result<()> {
-    let mesh = mesh_with(&[&[]], None)?;
+    let mesh = mesh_with(&[&[]])?;
     namesakes_are_refused(&mesh).and_then(|()| a_namesake_is_chosen(&mesh))
 }
 
@@ -171,27 +167,13 @@ fn an_update_is_kept_from_the_volume(mesh: &Mesh, guest: &Node) -> Result<()> {
 
 #[test]
 fn a_site_without_commands_mounts_no_kept_volume_by_an_update() -> Result<()> {
-    let mesh = mesh_with(&[&["--no-commands"]], None)?;
+    let mesh = mesh_with(&[&["--no-commands"]])?;
     an_update_is_kept_from_the_volume(&mesh, mesh.node(2))
 }
 
 #[test]
-fn a_mesh_of_the_third_release_refuses_what_loses_data_and_declares_its_volumes_at_the_upgrade() -> Result<()> {
-    let mesh = mesh_with(&[&[], &["--no-commands"]], Some(THIRD_RELEASE))?;
-    let [s1, s2, s3] = [1, 2, 3].map(|number| mesh.node(number));
-    rollback_awaits_a_silent_site(&mesh)?;
-    namesakes_are_refused(&mesh)?;
-    an_update_is_kept_from_the_volume(&mesh, s3)?;
-    says(s1, "! godwit volume move shop_data --to s1", "godwit upgrade")?;
-    says(s2, &format!("! {}; godwit drain --off", as_root(s2, "leave")), "the only copy of the volumes shop_data")?;
-    says(s1, "godwit upgrade", "")?;
-    a_namesake_is_chosen(&mesh)?;
-    says(s1, &format!("godwit volume move shop_data --to s1; godwit rollback shop-db; {READ}"), "kept").map(drop)
-}
-
-#[test]
 fn an_abandoned_sites_volumes_are_lost_until_they_are_given_up_or_the_site_returns() -> Result<()> {
-    let mesh = mesh_with(&[&[]], None)?;
+    let mesh = mesh_with(&[&[]])?;
     let [s1, s2] = [1, 2].map(|number| mesh.node(number));
     says(s1, &format!("godwit apply; {WRITE}; godwit migrate shop-db --to s2 --wait"), "")?;
     says(s1, "echo old >x; tar -c x | godwit volume import spare --site s2", "imported")?;
@@ -207,7 +189,7 @@ fn an_abandoned_sites_volumes_are_lost_until_they_are_given_up_or_the_site_retur
 
 #[test]
 fn a_cut_off_site_reuses_and_deletes_its_volumes() -> Result<()> {
-    let mesh = mesh_with(&[&[]], None)?;
+    let mesh = mesh_with(&[&[]])?;
     let [s1, s2] = [1, 2].map(|number| mesh.node(number));
     says(
         s2,
@@ -225,7 +207,7 @@ fn a_cut_off_site_reuses_and_deletes_its_volumes() -> Result<()> {
 
 #[test]
 fn a_volume_has_one_whole_copy_after_a_kill_at_each_step_of_its_move() -> Result<()> {
-    let mesh = mesh_with(&[&[]], None)?;
+    let mesh = mesh_with(&[&[]])?;
     let sum =
         says(mesh.node(1), "head -c 8M /dev/urandom >x; tar -c x | godwit volume import v >/dev/null; md5sum <x", "")?;
     let at_rest = |mesh: &Mesh| -> Result<Node> {

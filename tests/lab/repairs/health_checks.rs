@@ -4,12 +4,10 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use godwit_tests::application::Client;
-use godwit_tests::genesis::{self, Settings};
+use godwit_tests::genesis::Settings;
 use godwit_tests::wait::LONG;
-use godwit_tests::{Lab, Mesh, Node};
+use godwit_tests::{Mesh, Node};
 use serde_json::Value;
-
-use crate::upgrade::{THIRD_RELEASE, install_release, install_this_release};
 
 /// Makes the image `checked` of a few of the site's programs, with the health check `$check`. It serves a UNIX socket, to which
 /// `perl /tmp/client` connects for half a second.
@@ -49,18 +47,20 @@ pub fn a_running_one_is_no_obstacle(mesh: &Mesh) -> Result<()> {
     home.say(&["rm", "--force", "checked"]).map(drop)
 }
 
+/// Godwit 0.2.0 and older left the image's check on in Docker's configuration of a container. The test puts it back there.
 #[test]
 fn dockers_own_check_in_a_container_of_the_third_release_is_ended_and_a_users_command_is_not() -> Result<()> {
-    let lab = Lab::up(2, &[])?;
-    let mesh = Mesh { nodes: [2, 1].map(|number| Node::in_lab(&lab.site(number))).into() };
-    let old = mesh.named("s1")?;
-    install_release(&mesh.nodes[1..], THIRD_RELEASE)?;
-    genesis::found_with(&mesh.nodes, &[], &["--rules", "3"], &Settings::usual())?;
-    mesh.nodes.iter().try_for_each(Node::start)?;
-    mesh.until("the sites agree", LONG, |mesh| mesh.agree(&mesh.nodes))?;
+    let mesh = Mesh::joined_in_lab(&[], &vec![Settings::usual(); 2])?;
+    let old = mesh.node(1);
     make_image(old, ENDLESS)?;
     old.say(&["deploy", "-d", "--name", "checked", "checked"])?;
-    install_this_release(&mesh, old)?;
+    old.say(&["stop", "checked"])?;
+    let check = format!(r#"s/"Test":\["NONE"\]/"Test":["CMD-SHELL","{ENDLESS}"]/"#);
+    old.site().shell(&format!("sed -i '{check}' /var/lib/docker/containers/*/config.v2.json; sync"))?;
+    // Docker reads that file at its start.
+    old.power_cycle()?;
+    mesh.until("the site is back", LONG, |_| old.get("/v1/health"))?;
+    old.say(&["start", "checked"])?;
 
     old.site().shell("docker exec -d $(docker ps -q) sleep 4000")?;
     let pid = mesh.until("the command runs", LONG, |_| old.site().shell("pgrep -xf 'sleep 4000'"))?;

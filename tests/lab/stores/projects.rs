@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use super::{IDLE, add_sftp_store, add_store, await_backup, godwit, import_busybox, inside, refused, serve_sftp, text};
 use crate::alone::says;
-use crate::upgrade::{FOURTH_RELEASE, install_release, install_this_release};
+use crate::upgrade::{install_release, install_this_release};
 
 /// `db` and the job `dump` are a group. `proxy` exits unless `api` answers, and is restored before it.
 const SHOP: &str = r"
@@ -237,10 +237,10 @@ fn a_command_in_a_container_waits_for_the_freeze_of_a_backup() -> Result<()> {
 fn the_backups_of_the_last_release_are_restored_and_verified() -> Result<()> {
     let lab = Lab::up(1, &[])?;
     let node = Node::in_lab(&lab.site(1));
-    install_release(std::slice::from_ref(&node), FOURTH_RELEASE)?;
+    install_release(std::slice::from_ref(&node))?;
     let mesh = Mesh::up(node, &Settings::default())?;
     let node = mesh.node(1);
-    says(node, "godwit --version; ! godwit backup verify --help", "0.3.0")?;
+    says(node, "godwit --version", "0.4.0")?;
     import_busybox(node)?;
     make_quick_repository(node, "/srv/disk")?;
     add_store(node, "disk /srv/disk")?;
@@ -262,23 +262,4 @@ fn the_backups_of_the_last_release_are_restored_and_verified() -> Result<()> {
         ensure!(view(node, "db")?["backup"]["schedule"]["every_ms"] == 3_600_000);
         Ok(())
     })
-}
-
-#[test]
-fn a_site_of_the_last_release_makes_no_plain_container_of_an_empty_slots_backup() -> Result<()> {
-    let (lab, settings) = (Lab::up(2, &[])?, Settings::default());
-    let nodes = [1, 2].map(|number| Node::in_lab(&lab.site(number)));
-    install_release(&nodes, FOURTH_RELEASE)?;
-    let [node, released] = nodes;
-    let mut mesh = Mesh::up(node.clone(), &settings)?;
-    mesh.join(released, &[], &settings)?;
-    install_this_release(&mesh, &node)?;
-    import_busybox(&node)?;
-    make_quick_repository(&node, "/srv/nas")?;
-    serve_sftp(&node).and_then(|()| add_sftp_store(&node, &node))?;
-    godwit(&node, &format!("deploy --name till --every-site -v sales:/data {IDLE}"))?;
-    says(&node, "godwit backup create till-s1; godwit rm --force till", "")?;
-    refused(godwit(&node, "backup restore till-s1 --site s2 --replace"), "upgrade")?;
-    ensure!(node.container("till-s1").is_err(), "it is outside its fleet");
-    Ok(())
 }
