@@ -8,12 +8,7 @@ use clap::CommandFactory;
 use godwit_tests::artifacts;
 use serde_json::Value;
 
-use crate::{Release, V2, V3, V4, V5, describe, ensure_kept};
-
-for_each_release! {
-    every_released_command_and_flag_exists
-    every_released_setting_is_accepted_in_the_file_and_read_from_its_variable
-}
+use crate::{LAST, describe, ensure_kept};
 
 /// A new mesh begins at the newest rules, and a container has only the limits that it names.
 const CHANGED_FLAG_DEFAULTS: [&str; 3] =
@@ -27,8 +22,9 @@ const CHANGED_SETTINGS: &str =
     prefix_guest_labels registration retain return_after_drain set_aside_keep_s shutdown_drain_s sleep_on_shutdown
     strict_compose tunnel_between_operators verify_checkpoints";
 
-fn every_released_command_and_flag_exists(release: Release) -> Result<()> {
-    let (mut released, today) = (release.lines("commands.txt")?, describe::commands(&godwit::cli::Cli::command(), ""));
+#[test]
+fn every_released_command_and_flag_exists() -> Result<()> {
+    let (mut released, today) = (LAST.lines("commands.txt")?, describe::commands(&godwit::cli::Cli::command(), ""));
     for line in today.difference(&released).filter(|line| line.ends_with(" required")) {
         let command: Vec<&str> = line.split(' ').take_while(|word| !word.starts_with(['-', '#'])).collect();
         ensure!(!released.contains(&command.join(" ")), "a released command has a new requirement: {line}");
@@ -42,15 +38,14 @@ fn every_released_command_and_flag_exists(release: Release) -> Result<()> {
 #[test]
 fn every_released_flag_of_the_client_exists() -> Result<()> {
     let today = describe::client_commands(&artifacts::godwit()?.with_file_name("godwit-client"))?;
-    [V2, V3, V4, V5]
-        .into_iter()
-        .try_for_each(|one| ensure_kept("godwit-client", &one.lines("client-commands.txt")?, &today))
+    ensure_kept("godwit-client", &LAST.lines("client-commands.txt")?, &today)
 }
 
-fn every_released_setting_is_accepted_in_the_file_and_read_from_its_variable(release: Release) -> Result<()> {
+#[test]
+fn every_released_setting_is_accepted_in_the_file_and_read_from_its_variable() -> Result<()> {
     let config = || -> Result<Command> {
         let mut command = Command::new(artifacts::godwit()?);
-        command.arg("--config").arg(release.path("settings.toml")).arg("config");
+        command.arg("--config").arg(LAST.path("settings.toml")).arg("config");
         Ok(command)
     };
     // The default address needs a default route, which the machine may lack.
@@ -64,17 +59,14 @@ fn every_released_setting_is_accepted_in_the_file_and_read_from_its_variable(rel
 fn every_released_setting_keeps_its_default() -> Result<()> {
     let example = artifacts::run(Command::new(artifacts::godwit()?).args(["config", "--example"]))?;
     let today = example.lines().filter_map(|line| line.strip_prefix("# ")).map(str::to_owned).collect();
-    for release in [V2, V3, V4, V5] {
-        let mut released = release.lines("settings.toml")?;
-        released.retain(|line| !CHANGED_SETTINGS.split_whitespace().any(|key| line.split(' ').next() == Some(key)));
-        ensure_kept("settings", &released, &today)?;
-    }
-    Ok(())
+    let mut released = LAST.lines("settings.toml")?;
+    released.retain(|line| !CHANGED_SETTINGS.split_whitespace().any(|key| line.split(' ').next() == Some(key)));
+    ensure_kept("settings", &released, &today)
 }
 
 /// Checks today's OpenAPI document against the released one.
-pub fn check_openapi(release: Release, today: &str) -> Result<()> {
-    let (released, today) = (routes(&release.json("openapi.json")?), routes(&serde_json::from_str(today)?));
+pub fn check_openapi(today: &str) -> Result<()> {
+    let (released, today) = (routes(&LAST.json("openapi.json")?), routes(&serde_json::from_str(today)?));
     let is_demand = |line: &str| line.ends_with(" required") && !line.contains(" response ");
     for line in today.difference(&released).filter(|line| is_demand(line)) {
         // A required field of a new route, or inside a new optional object, does not affect old clients.
@@ -137,9 +129,9 @@ fn add_schema(document: &Value, schema: &Value, at: &str, lines: &mut BTreeSet<S
 }
 
 /// Checks the names, types and labels of the metrics that today's sites export against the released ones.
-pub fn check_metrics(release: Release, exported: &str) -> Result<()> {
+pub fn check_metrics(exported: &str) -> Result<()> {
     let text = describe::network_metrics()? + exported;
     let types = text.lines().filter(|line| line.starts_with("# TYPE "));
     let series = text.lines().filter_map(|line| Some(line.rsplit_once(' ')?.0));
-    ensure_kept("metrics", &release.lines("metrics.txt")?, &types.chain(series).map(str::to_owned).collect())
+    ensure_kept("metrics", &LAST.lines("metrics.txt")?, &types.chain(series).map(str::to_owned).collect())
 }

@@ -1,4 +1,4 @@
-//! Today's program starts on the disks of a mesh that a release ran, and uses every store on them.
+//! Today's program starts on the disks of a mesh that a release ran, upgrades the mesh, and uses every store on the disks.
 //!
 //! The mesh has the validators s1 to s4, and s4 is lost. Each container prints its argument and three random notes: one
 //! from its volume, one from its writable layer and one from its memory.
@@ -6,12 +6,15 @@
 // The released image holds a program for this architecture.
 #![cfg(target_arch = "x86_64")]
 
+mod first;
 mod fourth;
+mod upgrade;
 
 use std::fs;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Child, Stdio};
+use std::thread;
 
 use anyhow::{Context, Result, ensure};
 use godwit_tests::artifacts::{self, run};
@@ -23,14 +26,15 @@ use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 use serde_json::{Value, json};
 
+use self::upgrade::{check_gate, check_upgraded, upgrade};
 use crate::running::check_output;
-use crate::{Release, V2, V3, V4, V5, ensure_kept, ensure_same};
+use crate::{LAST, Release, V2, V3, V4, V5, ensure_kept, ensure_same};
 
 /// The content of each site's `longest-lease`. The mesh's parameter is back at its default.
 const LONGEST_LEASE_MS: u64 = 20_000;
 
 #[test]
-fn a_released_mesh_keeps_its_users_volumes_standbys_and_clients() -> Result<()> {
+fn a_mesh_of_the_second_release_is_upgraded_and_keeps_its_users_volumes_standbys_and_clients() -> Result<()> {
     check_mesh(V2)
 }
 
@@ -70,14 +74,23 @@ fn check_mesh(release: Release) -> Result<()> {
     let started = now_ms();
     start(&mesh)?;
     let check = || {
-        check_lease(&mesh, &released, started)?;
-        // The later checks add to the log of actions.
-        check_lists(&mesh, &released["lists"])?;
+        thread::scope(|scope| {
+            let lease = scope.spawn(|| check_lease(&mesh, &released, started));
+            // The later checks add to the log of actions.
+            check_lists(&mesh, &released["lists"])?;
+            check_former_takeover(&mesh, &released)?;
+            if release != V5 {
+                check_waiting(&mesh, &released)?;
+            }
+            upgrade(&mesh)?;
+            lease.join().expect("the check does not panic")
+        })?;
         check_standby(&mesh, &released)?;
         check_credentials(release, &lab, mesh.node(1), &released)?;
-        check_former_takeover(&mesh, &released)?;
-        check_output(&release.text("lab/output.txt")?, mesh.node(1), Path::new("/"))?;
-        check_metrics(release, &mesh)?;
+        if release == LAST {
+            check_output(&LAST.text("lab/output.txt")?, mesh.node(1), Path::new("/"))?;
+            check_metrics(&mesh)?;
+        }
         if release != V2 {
             check_group(&mesh, &released)?;
             check_revisions(&mesh, &released)?;
@@ -85,7 +98,7 @@ fn check_mesh(release: Release) -> Result<()> {
         }
         check_home(&mesh)?;
         check_volume_and_backup(release, &mesh, &released)?;
-        mesh.node(1).say(&["audit", "--live"]).map(drop)
+        check_upgraded(&mesh)
     };
     check().map_err(|why| mesh.explained(why))
 }
@@ -219,21 +232,44 @@ fn check_standby(mesh: &Mesh, released: &Value) -> Result<()> {
 
 /// `taken` was taken over before. Its owner knows that from `activated`, and restarts it from its own files.
 fn check_former_takeover(mesh: &Mesh, released: &Value) -> Result<()> {
-    let owner = mesh.named(released["ps"]["taken"]["owner_name"].as_str().context("an owner")?)?;
-    let before = released_notes(released, "taken");
-    let now = mesh.until("a new process prints", LONG, |mesh| {
-        notes(mesh, "taken").and_then(|now| (now[3] != before[3]).then_some(now).context("the line is an old one"))
-    })?;
-    ensure!(now[..3] == before[..3], "taken prints {now:?}");
+    let owner = owner_of_taken(mesh, released)?;
+    prints_anew(mesh, "taken", &released_notes(released, "taken"))?;
     let log = fs::read_to_string(owner.site().lab().logs().join(format!("{}.log", owner.name)))?;
     let again = log.lines().find(|line| line.contains("container of a lost site") && line.contains("taken"));
     ensure!(again.is_none(), "the takeover was carried out again: {again:?}");
     Ok(())
 }
 
+/// Before the upgrade, the owner of `taken` deploys and moves nothing. `logs`, `exec`, `stop` and `start` work.
+fn check_waiting(mesh: &Mesh, released: &Value) -> Result<()> {
+    let (owner, before) = (owner_of_taken(mesh, released)?, notes(mesh, "taken")?);
+    check_gate(owner, "taken")?;
+    let said = refusal(owner, &["deploy", "--cpus", "0.05", "--memory", "16m", "keeper:1", "x"])?;
+    ensure!(said.contains("godwit upgrade"), "{said}");
+    // The image's only program ends by SIGSEGV if it has no argument, and otherwise runs for ever.
+    owner.site().shell("godwit exec taken /keeper || test $? = 139")?;
+    owner.say(&["stop", "taken"])?;
+    owner.say(&["start", "taken"])?;
+    prints_anew(mesh, "taken", &before)
+}
+
+fn owner_of_taken<'a>(mesh: &'a Mesh, released: &Value) -> Result<&'a Node> {
+    mesh.named(released["ps"]["taken"]["owner_name"].as_str().context("an owner")?)
+}
+
+/// Waits until a new process of the container prints, with the same argument and files as `before`.
+fn prints_anew(mesh: &Mesh, name: &str, before: &[impl AsRef<str>]) -> Result<()> {
+    let before: Vec<&str> = before.iter().map(AsRef::as_ref).collect();
+    let now = mesh.until("a new process prints", LONG, |mesh| {
+        notes(mesh, name).and_then(|now| (now[3] != before[3]).then_some(now).context("the line is an old one"))
+    })?;
+    ensure!(now[..3] == before[..3], "{name} prints {now:?}");
+    Ok(())
+}
+
 /// Some families of metrics exist only at a site that protects a container.
-fn check_metrics(release: Release, mesh: &Mesh) -> Result<()> {
-    let released = release.lines("lab/metrics.txt")?;
+fn check_metrics(mesh: &Mesh) -> Result<()> {
+    let released = LAST.lines("lab/metrics.txt")?;
     mesh.until("the released metrics", LONG, |mesh| {
         let text: String = mesh.nodes.iter().map(|node| node.get("/metrics")).collect::<Result<_>>()?;
         ensure_kept("metrics", &released, &text.lines().map(str::to_owned).collect())
@@ -252,6 +288,8 @@ fn check_home(mesh: &Mesh) -> Result<()> {
 /// `saved` was removed, and has left a named volume and a backup.
 fn check_volume_and_backup(release: Release, mesh: &Mesh, released: &Value) -> Result<()> {
     let (node, before) = (mesh.node(1), released_notes(released, "saved"));
+    // Only a volume that the ledger has can move. The sites of a mesh before rules 4 declare theirs after the upgrade.
+    ["s2", "s1"].into_iter().try_for_each(|to| node.say(&["volume", "move", "notes", "--to", to]).map(drop))?;
     node.say(&["deploy", "--name", "heir", "--cpus", "0.05", "--memory", "16m", "-v", "notes:/data", "keeper:1", "x"])?;
     let now = notes(mesh, "heir")?;
     ensure!(now[1] == before[1], "the volume holds {now:?}");

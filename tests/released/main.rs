@@ -1,8 +1,5 @@
 //! Checks today's code against data made by the releases. See `README.md` in this directory.
 
-// The tests use the released paths on purpose.
-#![allow(deprecated)]
-
 /// Makes a test of each function for each release: `v1::NAME`, `v2::NAME` and so on.
 macro_rules! for_each_release {
     ($($check:ident)*) => {
@@ -59,6 +56,8 @@ const V3: Release = Release("v3");
 const V4: Release = Release("v4");
 /// Commit 6dc1ea47.
 const V5: Release = Release("v5");
+/// The release whose lists of commands, settings, routes and metrics are kept. They include those of the earlier ones.
+const LAST: Release = V5;
 
 impl Release {
     fn path(self, name: &str) -> PathBuf {

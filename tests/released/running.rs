@@ -11,13 +11,13 @@ use godwit_tests::{Node, artifacts};
 use nix::sched::{CloneFlags, unshare};
 use serde_json::{Value, json};
 
-use crate::{Release, describe, ensure_kept, ensure_same, interface};
+use crate::{LAST, Release, describe, ensure_kept, ensure_same, interface};
 
 for_each_release! {
-    the_site_starts_commits_and_keeps_its_routes_metrics_and_json_fields
+    the_site_starts_commits_and_keeps_its_json_fields
 }
 
-fn the_site_starts_commits_and_keeps_its_routes_metrics_and_json_fields(release: Release) -> Result<()> {
+fn the_site_starts_commits_and_keeps_its_json_fields(release: Release) -> Result<()> {
     isolate_network()?;
     let (directory, released) = (release.copy("site")?, release.json("site.json")?["state"].take());
     let directory = directory.path();
@@ -38,16 +38,21 @@ fn the_site_starts_commits_and_keeps_its_routes_metrics_and_json_fields(release:
     })
     .with_context(logs)?;
     commit_proposal(&site, &peer, directory, &released).with_context(logs)?;
-
-    interface::check_openapi(release, &site.get("/v1/openapi.json")?)?;
-    // Submitting the proposal again fills the metric of refused records. With `force` no missed announcement refuses it earlier.
-    let proposal = release.json("site/proposal.json")?;
-    let stale = json!({ "proposal": proposal["proposal"], "approvals": proposal["approvals"], "force": true });
-    let refusal = site.post("/v1/members", &stale.to_string()).err().context("a stale proposal is accepted")?;
-    interface::check_metrics(release, &(site.get("/metrics")? + &peer.get("/metrics")?)).context(refusal)?;
+    if release == LAST {
+        check_routes_and_metrics(&site, &peer)?;
+    }
     check_output(&release.text("output.txt")?, &site, directory)?;
     peer.stop()?;
     site.stop()
+}
+
+fn check_routes_and_metrics(site: &Node, peer: &Node) -> Result<()> {
+    interface::check_openapi(&site.get("/v1/openapi.json")?)?;
+    // Submitting the proposal again fills the metric of refused records. With `force` no missed announcement refuses it earlier.
+    let proposal = LAST.json("site/proposal.json")?;
+    let stale = json!({ "proposal": proposal["proposal"], "approvals": proposal["approvals"], "force": true });
+    let refusal = site.post("/v1/members", &stale.to_string()).err().context("a stale proposal is accepted")?;
+    interface::check_metrics(&(site.get("/metrics")? + &peer.get("/metrics")?)).context(refusal)
 }
 
 /// Moves this thread and its children to a new network namespace: as root, a site routes the containers in its ledger.

@@ -5,11 +5,11 @@ use godwit_access::view::Anchor;
 use godwit_client::files::{read_genesis, read_key};
 use godwit_protocol::ClientId;
 
-use crate::{V2, V3, V4};
+use crate::{V2, V3, V4, V5};
 
 #[test]
 fn each_releases_saved_view_opens_and_is_saved_again_whole() -> Result<()> {
-    for release in [V2, V3, V4] {
+    for release in [V2, V3, V4, V5] {
         let files = release.copy("lab/vehicle")?;
         let genesis = read_genesis(&files.path().join("genesis.toml"))?;
         let client = ClientId::from(read_key(&files.path().join("client.key"))?.verifying_key());

@@ -11,8 +11,8 @@ use godwit_protocol::site::OperatorCommand;
 use godwit_protocol::version::NEWEST_RULES;
 use godwit_protocol::{Address, Bytes, ContainerId, ImageId, Message, Millis};
 
-use super::vehicle::Vehicle;
 use super::rollout::{LAST_RULES, capabilities};
+use super::vehicle::Vehicle;
 use super::{CLOCK_BOUND, FOUNDED, Happening, Summary, World, container};
 use crate::check::{Checker, Violation};
 use crate::engine::Copy;

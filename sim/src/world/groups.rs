@@ -32,9 +32,7 @@ pub(super) struct Groups {
 impl World {
     /// Every other container leads a group, in half of the runs.
     pub(super) fn led_group(&self, id: &ContainerId) -> Option<GroupMember> {
-        let has_groups = self.plan.seed / 100 % 2 == 1
-            && !self.plan.works_alone()
-            && !self.plan.has_fleets();
+        let has_groups = self.plan.seed / 100 % 2 == 1 && !self.plan.works_alone() && !self.plan.has_fleets();
         let leads = has_groups && (0..self.plan.containers).step_by(2).any(|index| container(index) == *id);
         leads.then(|| GroupMember { name: Text::clipped(&id.to_string()), leader: *id, network: None })
     }

@@ -109,7 +109,9 @@ impl World {
     /// Whether a site's release has the rules that these records need or bring.
     pub(super) fn decodes<'a>(&self, at: usize, mut records: impl Iterator<Item = &'a SignedRecord>) -> bool {
         let needed = |message: &Message| match message.untagged() {
-            Message::Amend(Amendment { proposal: MeshProposal { change: MeshChange::Upgrade { rules }, .. }, .. }) => *rules,
+            Message::Amend(Amendment {
+                proposal: MeshProposal { change: MeshChange::Upgrade { rules }, .. }, ..
+            }) => *rules,
             _ => message.since_rules(),
         };
         self.supports(at, NEWEST_RULES) || records.all(|record| self.supports(at, needed(&record.body.message)))

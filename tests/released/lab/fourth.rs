@@ -6,6 +6,7 @@ use godwit_tests::wait::LONG;
 use godwit_tests::{Lab, Mesh, Node};
 use serde_json::{Value, json};
 
+use super::upgrade::upgrade;
 use super::{can_resume, check_lists, check_restore, notes, released_notes, restore_mesh, runs_anew, start};
 use crate::{Release, V4, V5, ensure_same};
 
@@ -28,8 +29,15 @@ fn check_stores(release: Release) -> Result<()> {
     let check = || {
         // The later checks add to the log of actions.
         check_lists(&mesh, &released["lists"])?;
+        // A mesh of the fifth release works without an upgrade.
+        if release == V4 {
+            upgrade(&mesh)?;
+        }
         check_sleeper(&mesh, &released)?;
         check_job(&mesh, &released)?;
+        if release == V4 {
+            mesh.node(1).say(&["backup", "verify", "saved", "--files-only"])?;
+        }
         check_restore(&mesh, &released, &["backup", "restore", "saved"])?;
         check_client_token(&lab, &released)?;
         check_fleet(&mesh)?;
