@@ -193,7 +193,7 @@ impl Keeper {
     }
 
     /// Updates the kernel's rules. Returns whether all ports are identified.
-    async fn apply(&mut self) -> Result<bool, ErrorKind> {
+    async fn apply(&mut self) -> Result<bool, godwit_dataplane::Error> {
         self.refresh();
         let (ports, are_identified) = self.ports.scan().await;
         self.rules.apply(ports).await.map(|()| are_identified)

@@ -1,13 +1,11 @@
 //! Runs blocking work off the async runtime, and puts deadlines on operations.
 
-use std::fs::File;
 use std::future::Future;
+use std::thread;
 use std::time::Duration;
-use std::{io, thread};
 
 use godwit_os::deadline::scaled;
 use godwit_protocol::ContainerId;
-use nix::sched::{CloneFlags, setns};
 
 use super::error::{Error, ErrorKind};
 
@@ -69,22 +67,4 @@ pub(super) fn side_by_side<I: Send, T: Send>(
         let others = others.into_iter().map(|one| one.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)));
         first.map(work).into_iter().chain(others).collect()
     })
-}
-
-/// Runs `does` in one of a process's namespaces, named as in `/proc/PID/ns`.
-///
-/// # Errors
-/// If the namespace cannot be entered, or `does` fails.
-pub(super) fn in_namespace<T: Send + 'static>(
-    pid: u32,
-    name: &str,
-    does: impl FnOnce() -> io::Result<T> + Send + 'static,
-) -> io::Result<T> {
-    let namespace = File::open(format!("/proc/{pid}/ns/{name}"))?;
-    let inside = move || {
-        setns(namespace, CloneFlags::empty())?;
-        does()
-    };
-    // On a new thread, which never leaves the namespace.
-    thread::spawn(inside).join().unwrap_or_else(|_| Err(io::Error::other("a thread panicked")))
 }

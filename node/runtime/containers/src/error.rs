@@ -198,6 +198,22 @@ impl From<godwit_checkpoint::inventory::Obstacle> for ErrorKind {
     }
 }
 
+impl From<godwit_dataplane::Error> for ErrorKind {
+    fn from(error: godwit_dataplane::Error) -> Self {
+        use godwit_dataplane::Error;
+        match error {
+            Error::Network(reason) => Self::Network(reason),
+            Error::Route { address, reason } => Self::Route { address, reason },
+            Error::PortTaken(port) => Self::PortTaken(port),
+            Error::Unsupported(what) => Self::Unsupported(what),
+            Error::Program { program, reason } => Self::Program { program, reason },
+            Error::Deadline(deadline) => Self::Deadline(deadline),
+            Error::Io { what, path, source } => Self::Io { what, path, source },
+            Error::Worker(error) => Self::Worker(error),
+        }
+    }
+}
+
 impl From<godwit_kube::Error> for ErrorKind {
     fn from(error: godwit_kube::Error) -> Self {
         Self::Program { program: "Kubernetes", reason: error.to_string() }

@@ -46,20 +46,18 @@ pub mod lazy;
 pub mod logs;
 pub mod migration;
 pub mod monitor;
-pub mod network;
 mod oci_runtime;
 mod spec;
 pub mod systemd;
 pub mod teardown;
-#[cfg(test)]
-pub mod testing;
 pub mod traits;
 pub mod tree_move;
 mod types;
 
 pub use doctor::Check;
 pub use error::{Error, ErrorKind};
-pub use network::{NextHop, Range};
+pub use godwit_dataplane as network;
+pub use godwit_dataplane::{NextHop, Range};
 pub use spec::{BadSpec, Deploy, Port, Protocol, Spec, is_volume};
 pub use types::{
     Answer, Deployed, Description, Filled, Frozen, Layered, ListedContainer, LogLine, LogStream, Logs, Movability,

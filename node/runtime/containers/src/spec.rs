@@ -1,9 +1,8 @@
 //! A container's specification: everything that it is created from, at its first site and at every later one.
 
-use std::net::IpAddr;
-
+pub use godwit_dataplane::{Port, Protocol};
 pub use godwit_options::volume::is_volume;
-use godwit_options::{HostNamespace, NetworkOptions, RunOptions, port_key};
+use godwit_options::{HostNamespace, RunOptions};
 use godwit_protocol::container::{Image, Kind};
 use godwit_protocol::{Address, Bytes, ContainerId, Hash, MilliCpu};
 use serde::{Deserialize, Serialize};
@@ -60,63 +59,6 @@ pub struct Deploy {
     /// The tenant's scope in which its volumes outlive it; none if they do not.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub volume_scope: Option<Hash>,
-}
-
-/// A published port.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Port {
-    /// On the site.
-    pub site: u16,
-    /// In the container.
-    pub container: u16,
-    /// Of the packets.
-    pub protocol: Protocol,
-}
-
-impl Port {
-    /// Whether both have the same port of the site.
-    pub fn is_at(&self, other: &Self) -> bool {
-        (self.site, self.protocol) == (other.site, other.protocol)
-    }
-
-    pub fn key(&self) -> String {
-        port_key(self.site, self.protocol == Protocol::Udp)
-    }
-
-    /// Each address at which it is published. `None` stands for all of the site's.
-    pub fn addresses(&self, network: &NetworkOptions) -> Vec<Option<IpAddr>> {
-        network.port_addresses.get(&self.key()).map_or(vec![None], |only| only.iter().copied().map(Some).collect())
-    }
-
-    /// Whether it is port 53 at all addresses. No socket can have that, because the site's DNS server has the gateway's.
-    pub(crate) fn overlaps_resolver(&self, network: &NetworkOptions) -> bool {
-        self.site == godwit_dns::PORT && self.addresses(network) == [None]
-    }
-
-    /// The addresses at which a socket reserves it.
-    pub(crate) fn socket_addresses(&self, network: &NetworkOptions) -> Vec<Option<IpAddr>> {
-        if self.overlaps_resolver(network) { vec![Some([127, 0, 0, 1].into())] } else { self.addresses(network) }
-    }
-}
-
-/// A transport protocol.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Protocol {
-    /// TCP.
-    #[default]
-    Tcp,
-    /// UDP.
-    Udp,
-}
-
-impl std::fmt::Display for Protocol {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(match self {
-            Self::Tcp => "tcp",
-            Self::Udp => "udp",
-        })
-    }
 }
 
 /// Everything a container is created from: what was asked for, and the image that was found for it.

@@ -6,12 +6,12 @@ use std::path::Path;
 use std::time::Duration;
 use std::{fs, io};
 
+use godwit_os::deadline::program::output_of;
 use godwit_os::deadline::program::within;
 use godwit_os::deadline::scaled;
 use tokio::process::Command;
 
 use super::ErrorKind;
-use crate::monitor::platform::output_of;
 
 /// The drop-in that lifts the unit's restrictions for the runc engine, whose containers would inherit them.
 const RUNC_DROP_IN: &str = "/etc/systemd/system/godwit.service.d/runc.conf";

@@ -53,5 +53,5 @@ pub async fn clear_kernel(engine: &EngineKind, range: Range) -> Result<(), Error
         conmon::cgroups().for_each(|cgroup| cgroup.ancestors().take(2).for_each(|it| drop(std::fs::remove_dir(it))));
         apparmor::unload()?;
     }
-    host_firewall::close(range).await
+    Ok(host_firewall::close(range).await?)
 }

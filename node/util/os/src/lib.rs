@@ -1,9 +1,10 @@
-//! What every part of Godwit needs from the operating system: atomic files, bounded walks of trees, quotas, and programs that run
+//! What every part of Godwit needs from the operating system: atomic files, bounded walks of trees, quotas, namespaces, and programs that run
 //! within a deadline.
 
 pub mod deadline;
 pub mod disk;
 pub mod file;
+pub mod namespace;
 pub mod text;
 
 use rustix::time::{ClockId, clock_gettime};

@@ -80,7 +80,7 @@ fn flow_targets(rules: &EntryRules) -> Vec<EntryPort> {
 }
 
 fn reserve(port: Port) -> Result<PortReservation, ErrorKind> {
-    PortReservation::new(port, &NetworkOptions::default())
+    Ok(PortReservation::new(port, &NetworkOptions::default())?)
 }
 
 impl EntryOps for Containers {

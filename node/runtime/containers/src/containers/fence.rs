@@ -13,12 +13,13 @@ use std::sync::Arc;
 
 use godwit_oci::fence::{self, Deadline, MARKERS};
 use godwit_oci::member::{MemberStart, STARTS};
+use godwit_os::namespace::in_namespace;
 use godwit_protocol::ContainerId;
 use parking_lot::Mutex;
 
 use super::Containers;
 use super::needs::NeedsBook;
-use crate::blocking::{in_namespace, on_thread};
+use crate::blocking::on_thread;
 use crate::disk::{read_json, write_json};
 use crate::engine::{Container, Engine};
 use crate::migration::process::Init;
@@ -202,7 +203,7 @@ impl Containers {
     /// Makes the rules for a container and for its LAN address match its marker.
     async fn apply_fence(&self, container: ContainerId) -> Result<(), ErrorKind> {
         let (inside, on_lan) = tokio::join!(self.fence_namespace(container), lan::fence(container));
-        inside.and(on_lan)
+        inside.and(on_lan.map_err(ErrorKind::from))
     }
 
     /// Applies the marker in the container's network namespace, if it has one.
@@ -248,7 +249,14 @@ impl Containers {
         if let Ok(spec) = found.spec() {
             // The members may have died while they were frozen.
             self.hold_loopback(&[&spec.deploy], false).await?;
-            self.routes.add_lan_address(&self.config.run, &spec.deploy, Occasion::Start).await?;
+            self.routes
+                .add_lan_address(
+                    &self.config.run,
+                    (spec.deploy.container, spec.deploy.address),
+                    &spec.deploy.options.network,
+                    Occasion::Start,
+                )
+                .await?;
         }
         self.before_member_runs(container);
         self.start_in_engine(container, found).await?;

@@ -244,7 +244,7 @@ impl Containers {
             }
         }
         match spec {
-            Some(spec) => self.routes.set(spec.deploy.address, NextHop::Here).await,
+            Some(spec) => Ok(self.routes.set(spec.deploy.address, NextHop::Here).await?),
             None => Ok(()),
         }
     }
@@ -282,7 +282,9 @@ impl Containers {
         self.set_frozen(container, false)?;
         // Nobody waits for its packets any more.
         match found.and_then(|found| found.spec().ok()).map(|spec| spec.deploy.address) {
-            Some(address) if self.held_addresses().remove(&address) => self.routes.set(address, NextHop::Here).await,
+            Some(address) if self.held_addresses().remove(&address) => {
+                Ok(self.routes.set(address, NextHop::Here).await?)
+            }
             _ => Ok(()),
         }
     }

@@ -9,12 +9,13 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::{DirBuilderExt, symlink};
 use std::path::{Path, PathBuf};
 
+use godwit_os::namespace::in_namespace;
 use godwit_protocol::ContainerId;
 use rustix::net::{AddressFamily, SocketFlags, SocketType, socket_with};
 use serde::{Deserialize, Serialize};
 
 use super::Containers;
-use crate::blocking::{in_namespace, on_thread};
+use crate::blocking::on_thread;
 use crate::config::Config;
 use crate::disk::{read_json, write_json_synced};
 use crate::migration::process::Init;

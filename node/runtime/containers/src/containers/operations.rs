@@ -423,7 +423,7 @@ impl NetworkOps for Containers {
     fn route(&self, address: Address, next_hop: NextHop) -> Answer<'_, ()> {
         Box::pin(within("route", None, QUICK, async move {
             self.end_stale_claims().await;
-            self.routes.set_by(address, move || self.next_hop(address, next_hop)).await
+            Ok(self.routes.set_by(address, move || self.next_hop(address, next_hop)).await?)
         }))
     }
 }

@@ -306,11 +306,18 @@ impl Containers {
         let connected = async {
             self.fence_prepared(container, holder).await?;
             let deploy = found.spec()?.deploy;
-            self.routes.add_lan_address(&self.config.run, &deploy, Occasion::Preparation).await?;
+            self.routes
+                .add_lan_address(
+                    &self.config.run,
+                    (deploy.container, deploy.address),
+                    &deploy.options.network,
+                    Occasion::Preparation,
+                )
+                .await?;
             let address = deploy.address;
             self.routes.hold_outgoing(address).await;
             tokio::join!(self.engine.connect(found, holder), self.routes.forget_closed(address)).0?;
-            link_local::settle(holder, address).await
+            link_local::settle(holder, address).await.map_err(ErrorKind::from)
         }
         .await;
         pending.is_connected.store(connected.is_ok(), Ordering::Relaxed);

@@ -104,7 +104,7 @@ impl Containers {
             return Err(ErrorKind::PortTaken(port.site));
         }
         self.check_claim(container, &port, all)?;
-        PortReservation::new(port, network)
+        Ok(PortReservation::new(port, network)?)
     }
 
     /// Reserves the ports that are free, and fails if one is not. With `keeps` unset it only tries them.
@@ -144,7 +144,7 @@ impl Containers {
         let (all, mut ports, mut taken) = (self.list_found().await?, Vec::new(), Vec::new());
         for port in deploy.local_ports() {
             let is_loopback = port.addresses(network).iter().flatten().any(IpAddr::is_loopback);
-            let supported = if is_dnat { port.check_dnat(network) } else { Ok(()) };
+            let supported = if is_dnat { port.check_dnat(network).map_err(ErrorKind::from) } else { Ok(()) };
             match supported.and_then(|()| self.bind_port(container, port, network, &all)) {
                 Ok(_) => ports.extend((is_dnat && is_loopback || port.overlaps_resolver(network)).then_some(port)),
                 Err(cause) if is_takeover => {
@@ -310,7 +310,7 @@ pub(super) mod tests {
         std::thread::scope(|scope| {
             scope.spawn(|| {
                 nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).expect("root may make a network namespace");
-                crate::testing::ip("link set lo up");
+                godwit_dataplane::testing::ip("link set lo up");
                 tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(test);
             });
         });

@@ -14,6 +14,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures::TryFutureExt;
 use godwit_checkpoint::criu::Tree;
 use godwit_checkpoint::inventory::{
     Carried, Databases, InotifyQueues, Obstacle, Surroundings, device_obstacles, failures, shared_objects,
@@ -429,9 +430,10 @@ impl SaveJob {
         saver.sender.defer();
         let began = Instant::now();
         let paused =
-            tokio.block_on(all(running.iter().map(|(one, _)| fences.pause(engine, one.container, &one.found))));
+            tokio.block_on(all(running.iter().map(|(one, _)| fences.pause(&**engine, one.container, &one.found))));
         let (taken, read) = (now(), paused.and_then(|_| saver.round_of_files(Moment::Stopped)));
-        tokio.block_on(all(running.iter().map(|(one, _)| fences.unpause(engine, one.container, Some(&one.found)))))?;
+        tokio
+            .block_on(all(running.iter().map(|(one, _)| fences.unpause(&**engine, one.container, Some(&one.found)))))?;
         read.map(|_| Captured::files(taken, began.elapsed()))
     }
 
@@ -525,7 +527,9 @@ impl SaveJob {
 
     fn route(&self, next_hop: NextHop) -> Result<(), ErrorKind> {
         let addresses: BTreeSet<_> = self.members.iter().map(|member| member.spec.deploy.address).collect();
-        Handle::current().block_on(all(addresses.iter().map(|address| self.routes.set(*address, next_hop)))).map(drop)
+        Handle::current()
+            .block_on(all(addresses.iter().map(|address| self.routes.set(*address, next_hop).err_into())))
+            .map(drop)
     }
 
     fn hold_loopback(&self, is_held: bool) -> Result<(), ErrorKind> {

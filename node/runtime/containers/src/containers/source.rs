@@ -229,7 +229,7 @@ impl Containers {
     }
 
     pub(super) async fn hold_packets(&self, address: Address) -> Result<(), ErrorKind> {
-        self.routes.set(address, NextHop::Nowhere).await
+        Ok(self.routes.set(address, NextHop::Nowhere).await?)
     }
 }
 

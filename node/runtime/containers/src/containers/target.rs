@@ -15,6 +15,7 @@ use godwit_protocol::container::Kind;
 use godwit_protocol::{Address, ContainerId, Millis};
 
 use super::checkpoint_dir::{self, CheckpointInfo, IMAGES};
+use super::needs::NeedsBook;
 use super::pending_start::PendingStart;
 use super::restore::{Origin, Restore};
 use super::{Containers, millis, spec_dir};
@@ -149,7 +150,7 @@ impl Containers {
             if pending.log().is_some() || transfer::is_begun(work_dir.root()) {
                 return Ok(());
             }
-            let Some(replay) = pending.replay(&engine, &found, &work_dir)? else { return Ok(()) };
+            let Some(replay) = pending.replay(&*engine, &found, &work_dir)? else { return Ok(()) };
             let (import, settling) = follow_log(replay, &source, known)?;
             // From here on a discard ends it.
             *pending.log() = Some(import);

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use godwit_checkpoint::dirty::Method;
 use godwit_checkpoint::pages::page_size;
+use godwit_os::deadline::program::output_of;
 use godwit_protocol::Bytes;
 use godwit_protocol::container::Mode;
 use godwit_protocol::machine::SocketKinds;
@@ -12,7 +13,7 @@ use godwit_protocol::site::{page_scan, standstill};
 use super::host::own_status;
 use super::{Check, DEADLINE};
 use crate::monitor::diag::{BUILD_MODULES, missing_diag};
-use crate::monitor::platform::{MIN_CRIU, criu_version, fills_memory, output_of, own_terms, running_kernel};
+use crate::monitor::platform::{MIN_CRIU, criu_version, fills_memory, own_terms, running_kernel};
 
 /// The memory of a container whose downtime is told.
 const TYPICAL: Bytes = Bytes(256 << 20);

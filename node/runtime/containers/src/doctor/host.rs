@@ -2,8 +2,9 @@
 
 use std::path::Path;
 
+use godwit_os::deadline::program::output_of;
+
 use super::{Check, DEADLINE};
-use crate::monitor::platform::output_of;
 use crate::network::setup::notrack_rules;
 use crate::network::{BRIDGE, conntrack, outgoing, packet_buffer, tunnel};
 

@@ -5,12 +5,12 @@ use std::path::Path;
 use godwit_kube::{Cluster, cluster_name};
 use godwit_oci::host_programs::HOST_PATH;
 use godwit_options::Scheduling;
+use godwit_os::deadline::program::output_of;
 
 use super::{Check, DEADLINE};
 use crate::config::KubernetesSettings;
 use crate::engine::kubernetes::containerd::Containerd;
 use crate::engine::kubernetes::distribution::Distribution;
-use crate::monitor::platform::output_of;
 
 fn check(name: &str, found: Result<String, impl ToString>, remedy: &str) -> Check {
     Check::new(name, found.is_ok(), found.unwrap_or_else(|error| error.to_string()), remedy)

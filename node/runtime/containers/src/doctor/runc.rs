@@ -3,10 +3,11 @@
 use std::fs;
 use std::path::Path;
 
+use godwit_os::deadline::program::output_of;
+
 use super::host::{MEMORY_CONTROLLER, own_status};
 use super::{Check, DEADLINE};
 use crate::engine::runc::apparmor;
-use crate::monitor::platform::output_of;
 use crate::oci_runtime;
 
 /// What the engine without a daemon is made of.

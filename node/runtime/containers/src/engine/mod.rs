@@ -2,13 +2,13 @@
 //! [`containers`](super::containers).
 
 pub mod docker;
+pub(crate) mod etc;
 pub mod kubernetes;
 pub mod runc;
 
 use std::any::Any;
 use std::fs::File;
 use std::io;
-use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +17,7 @@ use async_trait::async_trait;
 use futures::stream::BoxStream;
 use godwit_layer::Form;
 use godwit_options::error::chain;
-use godwit_options::{HealthCheck, NetworkOptions, RunOptions};
+use godwit_options::{HealthCheck, RunOptions};
 use godwit_os::deadline::scaled;
 use godwit_protocol::{Bytes, ContainerId, ImageId};
 use procfs::process::Process;
@@ -32,7 +32,7 @@ use super::logs::output::Output;
 use super::migration::file_sync::SyncRoot;
 use super::migration::foreign::ForeignProcesses;
 use super::migration::process::Init;
-use super::{ErrorKind, Layered, LogLine, Logs, NamedImage, Port, Protocol, Spec, State};
+use super::{ErrorKind, Layered, LogLine, Logs, NamedImage, Spec, State};
 
 /// The answer of an engine that was asked to start a container whose images are still to come.
 pub type Starting = JoinHandle<Result<(), ErrorKind>>;
@@ -426,25 +426,4 @@ fn no_updates() -> ErrorKind {
 
 fn not_overlay() -> ErrorKind {
     ErrorKind::Unsupported("the engine's storage driver is neither overlay2 nor containerd's overlayfs".into())
-}
-
-impl Port {
-    /// Whether nothing listens there on this site.
-    pub fn check_free(&self, network: &NetworkOptions) -> Result<(), ErrorKind> {
-        self.socket_addresses(network).into_iter().try_for_each(|address| {
-            let address = address.unwrap_or(Ipv4Addr::UNSPECIFIED.into());
-            let free = match self.protocol {
-                Protocol::Tcp => TcpListener::bind((address, self.site)).map(drop),
-                Protocol::Udp => UdpSocket::bind((address, self.site)).map(drop),
-            };
-            match free.map_err(|error| error.kind()) {
-                Err(io::ErrorKind::AddrInUse) => Err(ErrorKind::PortTaken(self.site)),
-                Err(io::ErrorKind::AddrNotAvailable) => Err(ErrorKind::Unsupported(format!(
-                    "the site has no address {address} for port {}; name one of its own, or none",
-                    self.site
-                ))),
-                _ => Ok(()),
-            }
-        })
-    }
 }

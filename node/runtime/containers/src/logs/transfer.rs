@@ -129,7 +129,7 @@ pub(crate) fn place(from: &Path, log: &Path, format: impl Fn(&Logged) -> Vec<u8>
     let write = || {
         let mut file = BufWriter::new(File::create(log)?);
         for line in BufReader::new(File::open(from)?).split(b'\n') {
-            file.write_all(&Logged::parse(&line?).as_ref().map(format).unwrap_or_default())?;
+            file.write_all(&Logged::parse(&line?).as_ref().map(&format).unwrap_or_default())?;
         }
         file.flush()
     };

@@ -16,6 +16,7 @@ use godwit_oci::IPC;
 use godwit_oci::external::ContainerView;
 use godwit_options::capability_names;
 use godwit_os::deadline::scaled;
+use godwit_os::namespace::in_namespace;
 use godwit_protocol::Bytes;
 use godwit_protocol::machine::SocketKinds;
 use nix::net::if_::InterfaceFlags;
@@ -23,7 +24,6 @@ use procfs::process::Process;
 
 use super::foreign::ForeignProcesses;
 use super::process::{Init, socket_kinds};
-use crate::blocking::in_namespace;
 use crate::monitor::diag::{BUILD_MODULES, missing_diag};
 use crate::network::shared_namespace;
 use crate::{Deploy, ErrorKind};

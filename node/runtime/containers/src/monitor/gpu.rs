@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use godwit_os::deadline::program::output_of;
 use godwit_protocol::capacity::Share;
 use godwit_protocol::device::{Device, GPU};
 use godwit_protocol::policy::room::GpuUse;
@@ -56,7 +57,7 @@ pub async fn state(criu: &Path) -> Result<(), Lacking> {
     let driver = tokio::task::spawn_blocking(|| Nvml::init().ok().map(|nvml| nvml.sys_driver_version()));
     let driver = driver.await.ok().flatten().ok_or(Lacking::Gpus)?.unwrap_or_else(|error| error.to_string());
     can_move(&driver)?;
-    if platform::output_of(Path::new(TOOL), &["--help"], platform::DEADLINE).await.is_err() {
+    if output_of(Path::new(TOOL), &["--help"], platform::DEADLINE).await.is_err() {
         return Err(Lacking::Tool);
     }
     if platform::own_terms(criu).await.criu_patches < MIN_PATCHES {
@@ -76,8 +77,7 @@ fn can_move(version: &str) -> Result<(), Lacking> {
 pub(crate) async fn resume(pid: u32) -> Result<(), String> {
     let (tool, pid) = (Path::new(TOOL), pid.to_string());
     // The tool fails for a process that does not use CUDA.
-    let state =
-        platform::output_of(tool, &["--get-state", "--pid", &pid], platform::DEADLINE).await.unwrap_or_default();
+    let state = output_of(tool, &["--get-state", "--pid", &pid], platform::DEADLINE).await.unwrap_or_default();
     let actions: &[&str] = match state.as_str() {
         "checkpointed" => &["restore", "unlock"],
         "locked" => &["unlock"],
@@ -85,7 +85,7 @@ pub(crate) async fn resume(pid: u32) -> Result<(), String> {
         _ => &[],
     };
     for action in actions {
-        let done = platform::output_of(tool, &["--action", action, "--pid", &pid], RESUMING).await;
+        let done = output_of(tool, &["--action", action, "--pid", &pid], RESUMING).await;
         done.map_err(|why| format!("{TOOL} cannot {action} it: {why}"))?;
     }
     Ok(())

@@ -7,12 +7,10 @@ use std::time::Duration;
 use godwit_checkpoint::criu::{Criu, MIN_VERSION};
 use godwit_checkpoint::inventory::Terms;
 use godwit_checkpoint::pages::page_size;
-use godwit_os::deadline::program::{RunError, within};
-use godwit_os::deadline::scaled;
+use godwit_os::deadline::program::output_of;
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::capacity::Platform;
 use godwit_protocol::version::RestoreHost;
-use tokio::process::Command;
 
 /// Loading a program from a slow disk takes a moment; longer than this and it hangs.
 pub(super) const DEADLINE: Duration = Duration::from_secs(10);
@@ -99,24 +97,6 @@ fn cpu_features(info: &str) -> Vec<String> {
 fn kernel(release: &str) -> (u16, u16) {
     let mut parts = release.split(|c: char| !c.is_ascii_digit()).map(|part| part.parse().unwrap_or(0));
     (parts.next().unwrap_or(0), parts.next().unwrap_or(0))
-}
-
-/// What a program prints if it succeeds within so much time.
-///
-/// # Errors
-/// Why it does not, in its own words if it has any.
-pub(crate) async fn output_of(program: &Path, arguments: &[&str], most: Duration) -> Result<String, String> {
-    match within(scaled(most), Command::new(program).args(arguments)).output().await {
-        Ok(output) if output.status.success() => Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned()),
-        Ok(output) => Err(String::from_utf8_lossy(&output.stderr).trim().to_owned()),
-        Err(RunError::Deadline(_)) => Err("no answer".to_owned()),
-        Err(error) => Err(format!("{}: {error}", program.display())),
-    }
-}
-
-/// The released name of `output_of`.
-pub async fn said(program: &Path, arguments: &[&str], most: Duration) -> Result<String, String> {
-    output_of(program, arguments, most).await
 }
 
 /// The version that the program says of itself, as major * 10,000 + minor * 100 + patch.

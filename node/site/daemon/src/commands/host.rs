@@ -63,7 +63,8 @@ impl Commands {
             };
             let may_be_own = own.iter().any(|it| publishes(it) || it.options.host.shares(HostNamespace::Network));
             let supported = if is_dnat(&deploy.options) { port.check_dnat(&deploy.options.network) } else { Ok(()) };
-            let cause = match supported.and_then(|()| port.check_free(&deploy.options.network)) {
+            let cause = match supported.and_then(|()| port.check_free(&deploy.options.network)).map_err(ErrorKind::from)
+            {
                 _ if others.iter().flat_map(|it| it.local_ports()).any(|its| its.is_at(&port)) => {
                     ErrorKind::PortTaken(port.site)
                 }

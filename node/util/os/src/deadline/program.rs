@@ -3,11 +3,14 @@
 //! Invariant: the program gets SIGKILL when the deadline passes, a pipe fails, or the future is dropped. Its children do not.
 
 use std::io;
+use std::path::Path;
 use std::process::{ExitStatus, Output, Stdio};
 use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::process::{ChildStdin, Command};
+
+use super::scaled;
 
 /// A program did not run to its end. An exit code other than 0 is not an error.
 #[derive(Debug, thiserror::Error)]
@@ -33,7 +36,7 @@ pub struct TimedCommand<'a> {
     output_max: u64,
 }
 
-/// Gives a command a deadline, which is used as it is: pass it through [`scaled`](crate::deadline::scaled) if it depends on the machine.
+/// Gives a command a deadline, which is used as it is: pass it through [`scaled`] if it depends on the machine.
 pub fn within(deadline: Duration, command: &mut Command) -> TimedCommand<'_> {
     TimedCommand { command, deadline, input: &[], output_max: u64::MAX }
 }
@@ -95,6 +98,19 @@ async fn read(pipe: Option<impl AsyncRead + Unpin>, bytes_max: u64) -> Result<Ve
         pipe.take(bytes_max.saturating_add(1)).read_to_end(&mut bytes).await?;
     }
     if bytes.len() as u64 > bytes_max { Err(RunError::OutputTooLong(bytes_max)) } else { Ok(bytes) }
+}
+
+/// What a program prints if it succeeds within so much time.
+///
+/// # Errors
+/// Why it does not, in its own words if it has any.
+pub async fn output_of(program: &Path, arguments: &[&str], most: Duration) -> Result<String, String> {
+    match within(scaled(most), Command::new(program).args(arguments)).output().await {
+        Ok(output) if output.status.success() => Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned()),
+        Ok(output) => Err(String::from_utf8_lossy(&output.stderr).trim().to_owned()),
+        Err(RunError::Deadline(_)) => Err("no answer".to_owned()),
+        Err(error) => Err(format!("{}: {error}", program.display())),
+    }
 }
 
 #[cfg(test)]

@@ -3,13 +3,14 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
+use futures::TryFutureExt;
+use godwit_dataplane::veth::{plug, republish, unplug};
 use godwit_protocol::{Address, ContainerId};
 use tokio::sync::Mutex;
 
 use super::all;
 use super::members::MemberRecord;
 use crate::containers::Containers;
-use crate::engine::runc::network::{plug_with, republish, unplug};
 use crate::network::lan::Occasion;
 use crate::network::shared_namespace::SharedNamespace;
 use crate::{Deploy, ErrorKind};
@@ -38,10 +39,17 @@ impl Containers {
             ErrorKind::Unsupported("the member whose network it shares is not at this site: deploy both again".into())
         };
         let provider = self.expect(provider.ok_or_else(absent)?.0).await?.spec()?.deploy;
-        self.routes.add_lan_address(&self.config.run, &provider, Occasion::Preparation).await?;
+        self.routes
+            .add_lan_address(
+                &self.config.run,
+                (provider.container, provider.address),
+                &provider.options.network,
+                Occasion::Preparation,
+            )
+            .await?;
         let (_turn, namespace) = (CHANGING.lock().await, self.namespace(&member.group, address));
         let (thread, ports) = (namespace.open().await?, self.config.published_ports(&provider));
-        plug_with(link_id(address), address, &ports, &provider.options.network, self.config.range, thread.id).await?;
+        plug(link_id(address), address, &ports, &provider.options.network, self.config.range, thread.id).await?;
         Ok(Some(namespace.0))
     }
 
@@ -51,7 +59,8 @@ impl Containers {
             return Ok(());
         }
         let (_turn, ports) = (CHANGING.lock().await, self.config.published_ports(deploy));
-        republish(link_id(deploy.address), deploy.address, &ports, &deploy.options.network, self.config.range).await
+        Ok(republish(link_id(deploy.address), deploy.address, &ports, &deploy.options.network, self.config.range)
+            .await?)
     }
 
     pub(super) async fn close_network(&self, member: &MemberRecord) -> Result<(), ErrorKind> {
@@ -79,6 +88,6 @@ impl Containers {
             .filter(|one| one.shares_network())
             .filter_map(|one| Some(self.namespace(&one.group_key()?, one.address)))
             .collect();
-        all(namespaces.iter().map(|namespace| namespace.hold_loopback(is_held))).await.map(drop)
+        all(namespaces.iter().map(|namespace| namespace.hold_loopback(is_held).err_into())).await.map(drop)
     }
 }

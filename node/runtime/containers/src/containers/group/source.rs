@@ -231,7 +231,7 @@ impl Containers {
             }))
             .await?;
             self.hold_loopback(&deploys(members), false).await?;
-            all(networks.keys().map(|address| self.routes.set(*address, NextHop::Here))).await?;
+            all(networks.keys().map(|address| self.routes.set(*address, NextHop::Here).err_into())).await?;
             tokio::time::sleep(ATTEMPTS.1).await;
             let checked = all(freezes.iter().map(Freeze::preflight)).await?;
             jobs = all(freezes

@@ -47,7 +47,16 @@ impl Containers {
         }
         self.publish_for_sleep(deploy).await;
         self.routes.answer_for(deploy.address);
-        if let Err(cause) = self.routes.add_lan_address(&self.config.run, deploy, Occasion::Sleep).await {
+        if let Err(cause) = self
+            .routes
+            .add_lan_address(
+                &self.config.run,
+                (deploy.container, deploy.address),
+                &deploy.options.network,
+                Occasion::Sleep,
+            )
+            .await
+        {
             tracing::warn!(container = %deploy.container, %cause, "a packet for its LAN address may not wake the container");
         }
     }
@@ -69,7 +78,9 @@ impl Containers {
             let note = self.sleepers.note(container, PORTS);
             self.sleepers.make_directories()?;
             fs::write(&note, "").map_err(ErrorKind::io("write", &note))?;
-            publish_at(&table(container), deploy.address, &ports, at, self.config.range.gateway()).await
+            publish_at(&table(container), deploy.address, &ports, at, self.config.range.gateway())
+                .await
+                .map_err(ErrorKind::from)
         };
         if let Err(cause) = published.await {
             tracing::warn!(%container, %cause, "a packet for a published port may not wake the container");

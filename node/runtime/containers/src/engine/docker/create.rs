@@ -96,7 +96,7 @@ impl DockerRuntime {
         if !routes_directly(&self.find_network().await?) {
             iptables::allow_direct_routing(range).await;
         }
-        setup::configure_host(range, iptables::chain_beside_docker().await?).await
+        Ok(setup::configure_host(range, iptables::chain_beside_docker().await?).await?)
     }
 
     /// Whether no container is on the network. One that has ended would not start on another of that name.
@@ -304,7 +304,7 @@ impl DockerRuntime {
                 return Err(ErrorKind::AddressTaken(Address(deploy.address.0)));
             }
         }
-        self.config.published_ports(deploy).iter().try_for_each(|port| port.check_free(&deploy.options.network))
+        Ok(self.config.published_ports(deploy).iter().try_for_each(|port| port.check_free(&deploy.options.network))?)
     }
 }
 
@@ -348,7 +348,7 @@ mod tests {
     use super::*;
     use crate::engine::docker::testing::engine;
     use crate::spec::tests::spec;
-    use crate::testing::RANGE;
+    use godwit_dataplane::testing::RANGE;
 
     #[tokio::test]
     async fn servers_in_a_container_listen_with_what_criu_can_capture() {

@@ -8,7 +8,7 @@ use godwit_os::file::WriteOptions;
 use tokio::sync::Mutex;
 
 use super::DockerRuntime;
-use crate::network::etc;
+use crate::engine::etc;
 use crate::{Deploy, ErrorKind};
 
 /// Begins Docker's name for a group's volume.

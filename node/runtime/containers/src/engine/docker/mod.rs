@@ -339,7 +339,7 @@ impl Engine for DockerRuntime {
     async fn connect(&self, found: &Container, holder: u32) -> Result<(), ErrorKind> {
         // The engine has made it.
         self.redirect_embedded_dns(found, holder).await;
-        crate::network::lan::assign(self.config.range, &found.spec()?.deploy.options.network, holder).await
+        Ok(crate::network::lan::assign(self.config.range, &found.spec()?.deploy.options.network, holder).await?)
     }
 
     fn replay_to(&self, found: &Container, output: [File; 2]) -> Result<Output, ErrorKind> {

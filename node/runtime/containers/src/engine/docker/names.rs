@@ -68,8 +68,11 @@ impl DockerRuntime {
         if found.spec().is_ok_and(|spec| !spec.deploy.options.has_mesh_network()) {
             return;
         }
-        let redirected =
-            async { resolver::redirect_embedded(self.config.range, found.spec()?.deploy.address.0, pid).await };
+        let redirected = async {
+            resolver::redirect_embedded(self.config.range, found.spec()?.deploy.address.0, pid)
+                .await
+                .map_err(ErrorKind::from)
+        };
         if let Err(cause) = redirected.await {
             tracing::warn!(engine_id = found.id, %cause, "cannot keep a container from Docker's DNS server");
         }

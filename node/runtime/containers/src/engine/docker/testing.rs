@@ -9,7 +9,7 @@ use super::{DockerRuntime, Listing, Store};
 use crate::blocking::TRANSFER;
 use crate::config::Config;
 use crate::network::tunnel::Tunnel;
-use crate::testing::RANGE;
+use godwit_dataplane::testing::RANGE;
 
 /// The one behind this socket, which has not been asked anything.
 pub fn engine(socket: &Path) -> DockerRuntime {

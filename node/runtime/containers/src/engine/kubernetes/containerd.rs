@@ -13,13 +13,13 @@ use std::time::{Duration, Instant};
 
 use godwit_kube::RUNTIME;
 use godwit_oci::cni;
+use godwit_os::deadline::program::output_of;
 use godwit_os::file::WriteOptions;
 use serde_json::json;
 use toml::{Table, Value};
 
 use super::distribution::{ConfigSource, Distribution};
 use crate::ErrorKind;
-use crate::monitor::platform::output_of;
 
 /// A socket of every running kubelet.
 const KUBELET: &str = "/var/lib/kubelet/device-plugins/kubelet.sock";

@@ -10,7 +10,7 @@ use crate::{Deploy, ErrorKind};
 /// Installs the rules in the network namespace of a process. Each member of a Pod installs the same.
 pub(super) async fn install(deploy: &Deploy, pid: u32) -> Result<(), ErrorKind> {
     match deploy.options.pod_member.as_ref().and_then(|member| member.open_ports.as_ref()) {
-        Some(open) => nft::apply_inside(pid, &rules(open)).await,
+        Some(open) => Ok(nft::apply_inside(pid, &rules(open)).await?),
         None => Ok(()),
     }
 }

@@ -20,8 +20,8 @@ use serde_json::{Value, from_value, json};
 
 use super::images::Run;
 use crate::disk::write_json;
+use crate::engine::etc;
 use crate::engine::without_mptcp;
-use crate::network::etc;
 use crate::{Deploy, ErrorKind};
 
 const DEFAULTS: &str = include_str!("defaults.json");

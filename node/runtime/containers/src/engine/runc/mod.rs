@@ -23,7 +23,6 @@ mod images;
 mod layer;
 mod logs;
 pub(super) mod mount;
-pub mod network;
 pub(crate) mod pull;
 #[cfg(test)]
 mod testing;
@@ -42,6 +41,7 @@ pub(crate) use bundle::user as resolve_user;
 use conmon::Conmon;
 use container_dir::{CONTAINER, LOOK, RAN, clear, tidy};
 use futures::stream::BoxStream;
+use godwit_dataplane::veth;
 use godwit_oci::external::ContainerView;
 use godwit_options::HealthCheck;
 use godwit_os::deadline::scaled;
@@ -103,7 +103,7 @@ impl Runc {
             .map_err(ErrorKind::io("create", &containers))?;
         let all = containers.clone();
         on_thread(move || tidy(&all)).await?;
-        network::open(config.range).await?;
+        veth::open(config.range).await?;
         Ok(Self { config, images, containers, records })
     }
 
@@ -140,7 +140,7 @@ impl Runc {
                 return Err(ErrorKind::PortTaken(port.site));
             }
         }
-        ports.iter().try_for_each(|port| port.check_free(&deploy.options.network))
+        Ok(ports.iter().try_for_each(|port| port.check_free(&deploy.options.network))?)
     }
 
     /// All that a start takes but the container's processes.
@@ -194,7 +194,7 @@ impl Runc {
                 reason: format!("it does not exit, in {}", directory.display()),
             });
         }
-        network::unplug(number(id)?).await?;
+        veth::unplug(number(id)?).await?;
         for name in [conmon::PID, conmon::EXIT, conmon::OOM] {
             match fs::remove_file(directory.join(name)) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => {
@@ -456,7 +456,7 @@ impl Engine for Runc {
             return Ok(());
         }
         let (ports, range) = (self.config.published_ports(&deploy), self.config.range);
-        network::plug_with(deploy.container, deploy.address, &ports, &deploy.options.network, range, holder).await
+        Ok(veth::plug(deploy.container, deploy.address, &ports, &deploy.options.network, range, holder).await?)
     }
 
     fn replay_to(&self, found: &Container, _: [File; 2]) -> Result<Output, ErrorKind> {
@@ -575,7 +575,7 @@ mod tests {
     use crate::disk::write_json;
     use crate::network::tunnel::Tunnel;
     use crate::spec::tests::spec;
-    use crate::testing::RANGE;
+    use godwit_dataplane::testing::RANGE;
 
     /// A container's directory, as `make` leaves it.
     pub fn made(directory: &Path, spec: &Spec) {

@@ -1,0 +1,142 @@
+//! Identifies the container behind each port of the bridge, by the MAC address of the veth's other end.
+//!
+//! The engine derives that MAC address from the container's IP address. A container can forge both in its frames, but it lacks
+//! `CAP_NET_ADMIN` to change its interface.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::net::Ipv4Addr;
+use std::path::Path;
+
+use futures::stream::BoxStream;
+use futures::{FutureExt, StreamExt};
+use rtnetlink::packet_route::link::LinkAttribute;
+use rtnetlink::{Handle, LinkBridgePort, LinkGetRequest, MulticastGroup};
+
+use super::interface::BRIDGE;
+use super::netlink::{self, failed};
+use super::range::Range;
+use crate::Error;
+
+/// Containers' addresses, by the names of their ports.
+pub type Ports = BTreeMap<String, Ipv4Addr>;
+
+/// Watches the bridge's ports.
+pub struct BridgePorts {
+    range: Range,
+    handle: Handle,
+    changes: BoxStream<'static, ()>,
+    ports: Ports,
+}
+
+impl BridgePorts {
+    /// Subscribes to changes of this host's links, on the current tokio runtime.
+    pub fn watch(range: Range) -> Result<Self, Error> {
+        let (queries, handle, _) = rtnetlink::new_connection().map_err(failed("open a netlink socket"))?;
+        let (monitor, _, changes) =
+            rtnetlink::new_multicast_connection(&[MulticastGroup::Link]).map_err(failed("watch the links"))?;
+        tokio::spawn(queries);
+        tokio::spawn(monitor);
+        let changes = changes.map(drop).chain(futures::stream::pending()).boxed();
+        Ok(Self { range, handle, changes, ports: Ports::new() })
+    }
+
+    /// Whether the engine has created the bridge.
+    pub fn has_bridge() -> bool {
+        Path::new("/sys/class/net").join(BRIDGE).exists()
+    }
+
+    /// Waits until a link has changed.
+    pub async fn changed(&mut self) {
+        self.changes.next().await;
+        while self.changes.next().now_or_never().is_some() {}
+    }
+
+    /// The ports that are identified, and whether all are. An engine attaches a port before it configures the other end.
+    pub async fn scan(&mut self) -> (&Ports, bool) {
+        let names = port_names();
+        let known = std::mem::take(&mut self.ports);
+        for name in &names {
+            let address = match known.get(name) {
+                Some(address) => Some(*address),
+                None => identify(&self.handle, name).await.filter(|address| self.range.admits(*address)),
+            };
+            self.ports.extend(address.map(|address| (name.clone(), address)));
+        }
+        (&self.ports, self.ports.len() == names.len())
+    }
+}
+
+/// Deletes the ports that earlier runs of a container have left, after the engine has started it again.
+///
+/// Docker forgets the veth of a container that exits while dockerd is down. Closing sockets keep its namespace alive for minutes.
+/// Each FIN that they retransmit points the bridge at the old port, whose namespace then resets the new run's connections.
+pub async fn delete_stale(address: Ipv4Addr) -> Result<(), Error> {
+    netlink::session(None, async move |handle| {
+        let mut by_index = BTreeMap::new();
+        for name in port_names() {
+            if identify(&handle, &name).await == Some(address) {
+                by_index.extend(netlink::index_of(&name).ok().map(|index| (index, name)));
+            }
+        }
+        // Linux numbers new interfaces in ascending order, so the last is the new run's.
+        by_index.pop_last();
+        for name in by_index.values() {
+            netlink::delete_link(&handle, name).await?;
+        }
+        Ok(())
+    })
+    .await
+}
+
+/// Lets the bridge send a frame back to the container with one of these addresses that it came from. With `br_netfilter`, a
+/// container's connection to its own entry port takes that path.
+pub async fn enable_hairpin(addresses: BTreeSet<Ipv4Addr>) -> Result<(), Error> {
+    if addresses.is_empty() {
+        return Ok(());
+    }
+    netlink::session(None, async move |handle| {
+        for name in port_names() {
+            let mode = Path::new("/sys/class/net").join(&name).join("brport/hairpin_mode");
+            if fs::read_to_string(&mode).is_ok_and(|mode| mode.trim() == "0")
+                && identify(&handle, &name).await.is_some_and(|address| addresses.contains(&address))
+            {
+                let port = LinkBridgePort::new(netlink::index_of(&name)?).hairpin(true).build();
+                handle.link().set_port(port).execute().await.map_err(failed(format!("set hairpin mode on {name}")))?;
+            }
+        }
+        Ok(())
+    })
+    .await
+}
+
+fn port_names() -> Vec<String> {
+    let entries = fs::read_dir(format!("/sys/class/net/{BRIDGE}/brif")).into_iter().flatten().flatten();
+    entries.filter_map(|entry| entry.file_name().into_string().ok()).collect()
+}
+
+async fn identify(handle: &Handle, port: &str) -> Option<Ipv4Addr> {
+    // The name goes into firewall rules.
+    if !port.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c)) {
+        return None;
+    }
+    let (mut peer, mut namespace) = (None, None);
+    for attribute in attributes(handle.link().get().match_name(port)).await {
+        match attribute {
+            LinkAttribute::Link(index) => peer = Some(index),
+            LinkAttribute::LinkNetNsId(id) => namespace = Some(id),
+            _ => {}
+        }
+    }
+    let mut query = handle.link().get().match_index(peer?);
+    query.message_mut().attributes.push(LinkAttribute::IfNetnsId(namespace?));
+    attributes(query).await.into_iter().find_map(|attribute| match attribute {
+        LinkAttribute::Address(mac) => <[u8; 4]>::try_from(mac.strip_prefix(&[0x02, 0x42])?).ok().map(Ipv4Addr::from),
+        _ => None,
+    })
+}
+
+/// The attributes of one link; none if it is gone.
+async fn attributes(query: LinkGetRequest) -> Vec<LinkAttribute> {
+    query.execute().boxed().next().await.and_then(Result::ok).map(|link| link.attributes).unwrap_or_default()
+}

@@ -1,0 +1,248 @@
+//! Keeps the source address of a container's flows to the outside when it moves.
+//!
+//! The site at which a flow began has masqueraded it, so its packets must go on leaving there. A TCP segment shows that its
+//! connection is older than the move, but a datagram does not. So the source lists the UDP and ICMP echo flows, and the target
+//! creates a conntrack entry for each, without NAT and with the mark that leads into the tunnel.
+//!
+//! Such an entry is a lease, which the first site renews for as long as it has the translation. The daemon deletes one that has run
+//! out, and the flow then begins anew at the container's present site. All calls block.
+
+use std::collections::HashSet;
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
+use std::time::Duration;
+
+use netlink_packet_netfilter::conntrack::{
+    ConntrackAttribute, ConntrackMessage, IPTuple, ProtoTuple, Protocol, Status, Tuple,
+};
+use rtnetlink::packet_core::{DefaultNla, NLM_F_CREATE, Nla};
+use serde::{Deserialize, Serialize};
+
+use super::conntrack::{Filter, connect, each_entry, has_closed_state, is_unanswered_syn, request};
+use super::reply_routing::MARK;
+use super::{Range, netlink};
+
+/// The longest interval between two renewals of a lease.
+pub const RENEWAL: Duration = Duration::from_secs(5);
+
+/// A lease outlasts a restart of either site's daemon. A flow whose first site is lost is interrupted for this long.
+const LEASE_MAX_S: u8 = 30;
+
+/// The daemon keeps a lease this much longer than its translation lasts, because a packet may prolong that before the next renewal.
+const LEASE_MARGIN_S: u8 = 8;
+
+/// The most flows of one container that a move carries. Each adds some microseconds to the downtime.
+pub const FLOWS_MAX: usize = 4096;
+
+/// The bit of a connection's mark that identifies a lease.
+const LEASED: u32 = 0x1000_0000;
+
+/// Attributes of `linux/netfilter/nfnetlink_conntrack.h`.
+const MARK_MASK: u16 = 21;
+const ICMP_ID: u16 = 4;
+const ICMP_TYPE: u16 = 5;
+const ICMP_CODE: u16 = 6;
+
+/// The ICMP types of RFC 792.
+pub const ECHO: u8 = 8;
+pub const ECHO_REPLY: u8 = 0;
+
+/// A flow that a container has begun. For ICMP, both ports are the echo's identifier.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Flow {
+    pub protocol: u8,
+    pub container: SocketAddrV4,
+    pub peer: SocketAddrV4,
+}
+
+/// A flow, and for how long its packets are to go through another site.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Lease {
+    pub flow: Flow,
+    pub seconds: u8,
+}
+
+/// The site that masquerades a flow.
+#[derive(Clone, Copy, PartialEq)]
+enum Exit {
+    Here,
+    Elsewhere,
+}
+
+/// The open flows that this site masquerades, TCP's too, the longest-lived first.
+pub fn masqueraded() -> io::Result<Vec<Lease>> {
+    list(Filter::Attributes(vec![ConntrackAttribute::CtaStatus(Status::SrcNat)]), &[Exit::Here])
+}
+
+/// The flows whose entries here are leases.
+pub fn leased() -> io::Result<Vec<Lease>> {
+    let mask = ConntrackAttribute::Other(DefaultNla::new(MARK_MASK, LEASED.to_be_bytes().to_vec()));
+    list(Filter::Attributes(vec![ConntrackAttribute::CtaMark(LEASED), mask]), &[Exit::Elsewhere])
+}
+
+/// The flows that the target of a container's move must know.
+pub fn of(container: Ipv4Addr) -> io::Result<Vec<Lease>> {
+    let all = list(Filter::Source(container.into()), &[Exit::Here, Exit::Elsewhere])?.into_iter();
+    Ok(all.filter(|lease| lease.flow.is_leased_by(container)).take(FLOWS_MAX).collect())
+}
+
+/// Creates the entries for an arriving container's flows, except for those that began here. The list comes from another site.
+pub fn adopt(range: Range, container: Ipv4Addr, leases: &[Lease]) -> io::Result<()> {
+    let kernel = connect()?;
+    let own: HashSet<_> = masqueraded()?.iter().map(|lease| lease.flow).collect();
+    let is_wanted =
+        |flow: Flow| flow.is_leased_by(container) && !range.holds((*flow.peer.ip()).into()) && !own.contains(&flow);
+    leases.iter().take(FLOWS_MAX).filter(|lease| is_wanted(lease.flow)).try_for_each(|lease| {
+        // An earlier stay of the container, or an answer that has overtaken it, may have left an entry.
+        netlink::send(&kernel, request(ConntrackMessage::Delete(vec![lease.flow.original()])), 0)?;
+        let mark = ConntrackAttribute::CtaMark(MARK | LEASED);
+        let entry = vec![lease.flow.original(), lease.flow.reply(), lease.timeout(), mark];
+        netlink::send(&kernel, request(ConntrackMessage::New(entry)), NLM_F_CREATE)
+    })
+}
+
+/// Prolongs the entries of these flows. One that has expired stays so.
+pub fn renew(leases: &[Lease]) -> io::Result<()> {
+    let kernel = connect()?;
+    leases.iter().try_for_each(|lease| {
+        netlink::send(&kernel, request(ConntrackMessage::New(vec![lease.flow.original(), lease.timeout()])), 0)
+    })
+}
+
+/// Deletes the entries of these flows.
+pub fn end(flows: &[Flow]) -> io::Result<()> {
+    let kernel = connect()?;
+    flows
+        .iter()
+        .try_for_each(|flow| netlink::send(&kernel, request(ConntrackMessage::Delete(vec![flow.original()])), 0))
+}
+
+/// The open flows with these exits, whose destination is not translated. An unanswered SYN is no flow yet: the container repeats it
+/// at its next site, which masquerades it anew.
+fn list(filter: Filter, wanted: &[Exit]) -> io::Result<Vec<Lease>> {
+    let mut found = Vec::new();
+    each_entry(filter, |attributes| {
+        let (mut flow, mut left_s, mut exit) = (None, 0, None);
+        for attribute in attributes {
+            match attribute {
+                _ if is_unanswered_syn(&attribute) => return,
+                ConntrackAttribute::CtaTupleOrig(tuple) => flow = Flow::parse(&tuple),
+                ConntrackAttribute::CtaTimeout(seconds) => left_s = u8::try_from(seconds).unwrap_or(u8::MAX),
+                ConntrackAttribute::CtaStatus(its) if its.contains(Status::DstNat) => return,
+                ConntrackAttribute::CtaStatus(its) if its.contains(Status::SrcNat) => exit = Some(Exit::Here),
+                ConntrackAttribute::CtaMark(mark) if mark & LEASED != 0 => exit = Some(Exit::Elsewhere),
+                ConntrackAttribute::CtaProtoInfo(parts) if parts.iter().any(has_closed_state) => return,
+                _ => {}
+            }
+        }
+        let flow = flow.filter(|_| exit.is_some_and(|exit| wanted.contains(&exit)));
+        found.extend(flow.map(|flow| Lease { flow, seconds: left_s.saturating_add(LEASE_MARGIN_S) }));
+    })?;
+    found.sort_by_key(|lease| std::cmp::Reverse(lease.seconds));
+    Ok(found)
+}
+
+impl Lease {
+    /// Its seconds, within the bounds of a lease.
+    pub fn term_s(self) -> u8 {
+        self.seconds.clamp(LEASE_MARGIN_S, LEASE_MAX_S)
+    }
+
+    /// The entry expires no later than its translation, without which the first site drops the flow. A packet prolongs both.
+    fn timeout(self) -> ConntrackAttribute {
+        ConntrackAttribute::CtaTimeout(self.seconds.saturating_sub(LEASE_MARGIN_S).min(LEASE_MAX_S).into())
+    }
+}
+
+impl Flow {
+    /// Whether its protocol is UDP or ICMP.
+    pub fn needs_lease(self) -> bool {
+        matches!(Protocol::from(self.protocol), Protocol::Udp | Protocol::Icmp)
+    }
+
+    fn is_leased_by(self, container: Ipv4Addr) -> bool {
+        *self.container.ip() == container && self.needs_lease()
+    }
+
+    fn parse(tuple: &[Tuple]) -> Option<Self> {
+        let [Tuple::Ip(addresses), Tuple::Proto(fields), ..] = tuple else { return None };
+        let [IPTuple::SourceAddress(IpAddr::V4(from)), IPTuple::DestinationAddress(IpAddr::V4(to))] = addresses[..]
+        else {
+            return None;
+        };
+        let [ProtoTuple::Protocol(protocol), fields @ ..] = &fields[..] else { return None };
+        let (source, destination) = match fields {
+            [ProtoTuple::SourcePort(source), ProtoTuple::DestinationPort(destination)] => (*source, *destination),
+            [id, kind, _] if (id.kind(), id.value_len()) == (ICMP_ID, 2) && *kind == icmp_field(ICMP_TYPE, &[ECHO]) => {
+                let mut bytes = [0; 2];
+                id.emit_value(&mut bytes);
+                (u16::from_be_bytes(bytes), u16::from_be_bytes(bytes))
+            }
+            _ => return None,
+        };
+        let (container, peer) = (SocketAddrV4::new(from, source), SocketAddrV4::new(to, destination));
+        Some(Self { protocol: (*protocol).into(), container, peer })
+    }
+
+    fn original(self) -> ConntrackAttribute {
+        ConntrackAttribute::CtaTupleOrig(tuple(self.protocol.into(), self.container, self.peer, ECHO))
+    }
+
+    fn reply(self) -> ConntrackAttribute {
+        ConntrackAttribute::CtaTupleReply(tuple(self.protocol.into(), self.peer, self.container, ECHO_REPLY))
+    }
+}
+
+fn tuple(protocol: Protocol, from: SocketAddrV4, to: SocketAddrV4, icmp_type: u8) -> Vec<Tuple> {
+    let mut fields = vec![ProtoTuple::Protocol(protocol)];
+    if protocol == Protocol::Icmp {
+        let id = icmp_field(ICMP_ID, &from.port().to_be_bytes());
+        fields.extend([id, icmp_field(ICMP_TYPE, &[icmp_type]), icmp_field(ICMP_CODE, &[0])]);
+    } else {
+        fields.extend([ProtoTuple::SourcePort(from.port()), ProtoTuple::DestinationPort(to.port())]);
+    }
+    let addresses = vec![IPTuple::SourceAddress((*from.ip()).into()), IPTuple::DestinationAddress((*to.ip()).into())];
+    vec![Tuple::Ip(addresses), Tuple::Proto(fields)]
+}
+
+fn icmp_field(kind: u16, value: &[u8]) -> ProtoTuple {
+    ProtoTuple::Other(DefaultNla::new(kind, value.to_vec()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::RANGE;
+
+    /// As root: in a network namespace of its own.
+    #[test]
+    fn only_the_containers_own_datagram_flows_to_the_outside_are_adopted() {
+        std::thread::spawn(|| {
+            nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).unwrap();
+            let flows = [
+                (1, "10.50.0.2:7", "192.0.2.2:7"),
+                (17, "10.50.0.2:7", "192.0.2.2:9"),
+                (6, "10.50.0.2:7", "192.0.2.2:9"),
+                (17, "10.50.0.2:7", "10.50.0.3:9"),
+                (17, "10.50.0.3:7", "192.0.2.2:9"),
+            ]
+            .map(|(protocol, from, to)| Flow {
+                protocol,
+                container: from.parse().unwrap(),
+                peer: to.parse().unwrap(),
+            });
+            let leases = flows.map(|flow| Lease { flow, seconds: 60 });
+            adopt(RANGE, Ipv4Addr::new(10, 50, 0, 2), &flows.map(|flow| Lease { flow, seconds: 20 })).unwrap();
+            renew(&leases).unwrap();
+            let listed: HashSet<_> = leased().unwrap().iter().map(|lease| lease.flow).collect();
+            assert_eq!(listed, HashSet::from([flows[0], flows[1]]));
+            assert!(leased().unwrap().iter().all(|lease| lease.seconds > 20), "they are renewed");
+            renew(&[Lease { flow: flows[0], seconds: LEASE_MARGIN_S }]).unwrap();
+            assert_eq!(leased().unwrap().len(), 1, "a lease expires with its translation");
+            end(&flows).unwrap();
+            assert_eq!(leased().unwrap(), []);
+        })
+        .join()
+        .unwrap();
+    }
+}
