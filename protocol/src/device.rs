@@ -211,7 +211,6 @@ impl Tag for Hooked {
 /// The ways in which a container with devices or hooks moves, the best first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum MoveWay {
     Alive,
     Driver,

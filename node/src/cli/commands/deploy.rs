@@ -8,7 +8,7 @@ use godwit_api::lasting::{NO_BACKUP, NO_PROTECTION};
 use godwit_api::view::{
     ChangeFleet, Deploy, FleetOptions, OnSiteLoss, ProfileView, ReservationView, Revise, VolumeList,
 };
-use godwit_options::{HostAccess, OnDrain, build};
+use godwit_options::{HostAccess, OnDrain};
 use godwit_project::client::containers::{self, all_gpus, pending_note, warn_if_too_large};
 use godwit_project::client::{ApiClient, first_second, profiles, vehicles, volumes};
 use godwit_project::deployment::backup::ScheduleArgs;
@@ -259,7 +259,7 @@ pub async fn deploy(api: &ApiClient, args: DeployArgs, out: Out) -> Result<(), C
             remedy: "leave that out, or deploy single containers".to_owned(),
         })?;
         deploy.gpu = if wants_all_gpus { all_gpus(api, None).await? } else { deploy.gpu };
-        let revise = Some(build!(Revise { deploy: Some(Box::new(deploy)), ..Revise::default() }));
+        let revise = Some(Revise { deploy: Some(Box::new(deploy)), ..Revise::default() });
         return fleet_changes::run(api, None, &ChangeFleet { revise, options, ..ChangeFleet::default() }, wait, out)
             .await;
     }
@@ -359,7 +359,7 @@ fn request(args: DeployArgs, clients: Vec<ClientId>, profile: Option<&ProfileVie
         image: plain(&args.image, "IMAGE")?,
         name: args.name.as_deref().map(|name| plain(name, "--name")).transpose()?,
         profile: profile.map(|profile| Text::clipped(&profile.name)),
-        reservation: build!(ReservationView { cpu_m: args.cpu_reservation, memory_bytes: args.memory_reservation }),
+        reservation: ReservationView { cpu_m: args.cpu_reservation, memory_bytes: args.memory_reservation },
         cpu_m: cpu.unwrap_or_default(),
         memory_bytes: memory.unwrap_or_default(),
         gpu: gpus

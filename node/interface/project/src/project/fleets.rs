@@ -9,7 +9,6 @@ use godwit_api::view::{
     FleetState, FleetView, KeyLoss, ProjectChange, Revise, RevisionOutcome, SlotState, SlotView, UpdateOrder,
     VolumeView,
 };
-use godwit_options::build;
 use godwit_options::dependencies::DEPENDS_ON;
 use godwit_protocol::bounded::Text;
 use godwit_protocol::container::Kind;
@@ -262,14 +261,14 @@ impl Step<'_> {
         // A site compares all labels of a fleet, so this one would cause a revision whenever a dependency is scaled.
         wanted.options.labels.remove(DEPENDS_ON);
         let (deploy, timeout_ms) = (Some(wanted), self.trial_timeout(flags.timeout));
-        let revise = build!(Revise {
+        let revise = Revise {
             deploy,
             dry_run,
             skip_image: flags.skip_images,
             allow_older: self.is_fresh,
             timeout_ms,
             ..Revise::default()
-        });
+        };
         let recreate = fleet.restart && flags.force_recreate && self.has_site_of_release_5;
         ChangeFleet {
             revise: Some(revise),

@@ -44,11 +44,6 @@ const LOOK: Duration = Duration::from_millis(10);
 ///
 /// # Errors
 /// If its processes are gone.
-pub fn await_obstacles(init: Init, deploy: &Deploy) -> Result<(Vec<Obstacle>, Databases), ErrorKind> {
-    find_obstacles(init, deploy, &ForeignProcesses::default())
-}
-
-/// As [`await_obstacles`], for a container whose engine may run a health check.
 pub(crate) fn find_obstacles(
     init: Init,
     deploy: &Deploy,
@@ -67,16 +62,10 @@ pub(crate) fn find_obstacles(
     Ok((found, databases))
 }
 
-/// Refuses a container that has an obstacle. Returns its SQLite databases.
+/// Refuses a container that has an obstacle, or that a move under these terms would damage. Returns its SQLite databases.
 ///
 /// # Errors
 /// [`ErrorKind::Obstacle`] with the first that is not going to pass.
-pub fn refuse_obstacles(init: Init, deploy: &Deploy) -> Result<Databases, ErrorKind> {
-    let (found, databases) = await_obstacles(init, deploy)?;
-    refuse(found).map(|()| databases)
-}
-
-/// As [`refuse_obstacles`], and also refuses a container that a move under these terms would damage.
 pub(crate) fn refuse_under(
     init: Init,
     deploy: &Deploy,
@@ -230,10 +219,6 @@ fn changed_network(init: Init, address: Ipv4Addr) -> Result<Option<Obstacle>, Er
 ///
 /// # Errors
 /// [`ErrorKind::Obstacle`] names who stays.
-pub fn await_no_foreign_processes(init: Init) -> Result<(), ErrorKind> {
-    refuse_foreign(init, &ForeignProcesses::default())
-}
-
 pub(crate) fn refuse_foreign(init: Init, foreign: &ForeignProcesses) -> Result<(), ErrorKind> {
     refuse(await_transient(|| Ok(Vec::from_iter(foreign.obstacle(init)?)))?)
 }

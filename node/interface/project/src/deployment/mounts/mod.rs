@@ -7,7 +7,7 @@ mod tests;
 
 use std::path::{Path, PathBuf};
 
-use godwit_options::{ConfigFile, FILES_MAX, HostBind, PROPAGATIONS, RunOptions, VolumeMount, build};
+use godwit_options::{ConfigFile, FILES_MAX, HostBind, PROPAGATIONS, RunOptions, VolumeMount};
 pub use sharing::{PathUser, PathVolume, is_private_copy, is_read_only_copy, is_written_by, share};
 
 use super::run_options::{local_path, read_file};
@@ -180,11 +180,7 @@ impl MountList {
                 self.paths.written_on_host.extend(inside.filter(|_| !mount.read_only).map(Path::to_owned));
                 let source = cleaned(source).into_os_string().into_string().map_err(|_| "the path is not UTF-8")?;
                 let bind = HostBind::new(source, mount.target, mount.read_only);
-                options.host.binds.push(build!(HostBind {
-                    propagation: mount.propagation,
-                    create: !mount.must_exist,
-                    ..bind
-                }));
+                options.host.binds.push(HostBind { propagation: mount.propagation, create: !mount.must_exist, ..bind });
             }
         }
         self.paths.unshared.extend(inside.map(Path::to_owned));
