@@ -193,7 +193,7 @@ impl Owned {
         if !is_wanted || !may_seek || now < self.auctions.next {
             return;
         }
-        let Some((needs, mut able)) = step.site.standby_candidates_for(wall, &container, recovery) else { return };
+        let Some((needs, mut able)) = step.site.standby_candidates(wall, &container, recovery) else { return };
         able.retain(|site| {
             standby.is_none_or(|standby| standby.site != *site)
                 && step.state.is_eligible(site)

@@ -259,26 +259,16 @@ pub fn page_scan(mode: Mode, kernel: (u16, u16), memory: Bytes) -> Millis {
 }
 
 impl Site {
-    /// The downtime that this site would predict for a container with this mode and memory, from a source with its own kernel.
+    /// The downtime that this site predicts for a local container, by its footprint and its last moves.
     #[must_use]
-    pub fn predict_downtime(&self, now: Time, mode: Mode, memory: Bytes) -> Millis {
-        self.predict_nearby(now, mode, memory, None)
-    }
-
-    /// As [`Self::predict_downtime`], for a local container with its footprint and its last moves.
-    #[must_use]
-    pub fn predict_downtime_of(&self, now: Time, container: &ContainerId, memory: Bytes) -> Millis {
+    pub fn predict_downtime(&self, now: Time, container: &ContainerId, memory: Bytes) -> Millis {
         let (leader, me) = (self.leader(container), self.config.me);
         let basis = self.downtime_facts(now, &leader).map(|facts| self.basis(facts, &me, &leader));
         let (way, mode) = (self.way_of(&leader).ok().flatten(), self.profile(&leader).map(|profile| profile.mode));
         let mode = if way == Some(MoveWay::Restart) { Mode::Restart } else { mode.unwrap_or_default() };
         let devices = self.device_transfer(now, &me, way, self.offered_devices(&leader));
-        self.predict_nearby(now, mode, memory, basis.as_ref()).plus(devices)
-    }
-
-    fn predict_nearby(&self, now: Time, mode: Mode, memory: Bytes, basis: Option<&Basis>) -> Millis {
-        let usual = self.pace.forecast(now, mode, memory, memory, basis).downtime_ms;
-        usual.plus(page_scan(mode, self.config.platform.kernel, memory))
+        let usual = self.pace.forecast(now, mode, memory, memory, basis.as_ref()).downtime_ms;
+        usual.plus(page_scan(mode, self.config.platform.kernel, memory)).plus(devices)
     }
 
     /// This site's prediction for an offer.

@@ -40,14 +40,9 @@ impl Site {
     }
 
     /// A local container's platform requirements, and the sites that gossip shows able to be its standby, the best first.
+    /// A standby that only restarts the container needs no more than its architecture.
     #[must_use]
-    pub fn standby_candidates(&self, now: Time, container: &ContainerId) -> Option<(Needs, Vec<SiteId>)> {
-        self.standby_candidates_for(now, container, Recovery::Resume)
-    }
-
-    /// As [`Self::standby_candidates`]. A standby that only restarts the container needs no more than its architecture.
-    #[must_use]
-    pub fn standby_candidates_for(
+    pub fn standby_candidates(
         &self,
         now: Time,
         container: &ContainerId,

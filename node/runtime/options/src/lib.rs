@@ -9,7 +9,6 @@ mod devices;
 mod directories;
 pub mod error;
 mod host;
-mod literal;
 mod named_networks;
 mod network;
 mod on_drain;

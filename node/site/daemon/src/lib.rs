@@ -81,9 +81,7 @@ pub use membership::wire as membership_wire;
 use nix::sys::wait::waitpid;
 use nix::unistd::Pid;
 use procfs::process::Process;
-pub use remote::wire as command_wire;
 pub use start::engine_config;
-pub use states::report as state_report;
 use tracing::warn;
 
 /// Runs the site until it is told to stop.

@@ -4,6 +4,7 @@ use super::mesh::{Mesh, edge};
 use super::*;
 use crate::device::{Build, Device, DeviceNeeds, DeviceUser, GPU, Hooked, HostDevices, MoveWay, Portion};
 use crate::handoff::files::MayRestart;
+use crate::protection::Recovery;
 use crate::units::PerMille;
 
 fn gpu(driver: u64, load: Option<u16>) -> Device {
@@ -91,6 +92,6 @@ fn a_standby_needs_the_device_and_if_possible_its_driver() {
         let user = DeviceUser { holds, ..user(0, 0) };
         let mut mesh = mesh_of(&[&[gpu(1, None)], &[], &[gpu(2, None)], &[gpu(1, None)]], &[(sharing(0), user)]);
         let mesh = mesh.run(6);
-        assert_eq!(mesh.sites[0].standby_candidates(mesh.now, &id(1)).unwrap().1.len(), candidates);
+        assert_eq!(mesh.sites[0].standby_candidates(mesh.now, &id(1), Recovery::Resume).unwrap().1.len(), candidates);
     }
 }

@@ -149,8 +149,7 @@ fn a_site_without_userfaultfd_takes_pre_copy_and_predicts_its_downtime() {
 #[test]
 fn a_standby_stops_fitting_when_its_machine_changes() {
     let mut bench = owner((6, 12), traits(&[]), false);
-    let candidates =
-        |bench: &Bench, recovery| bench.site.standby_candidates_for(bench.now, &id(1), recovery).unwrap().1;
+    let candidates = |bench: &Bench, recovery| bench.site.standby_candidates(bench.now, &id(1), recovery).unwrap().1;
     bench.hears_machine(1, (6, 12), Some(traits(&["aes"])));
     assert_eq!(
         (bench.site.standby_misfit(&id(1), &site(1)), candidates(&bench, Recovery::Resume)),

@@ -211,7 +211,7 @@ impl Containers {
             Some(Precopy::Finished(tail, missing)) => (tail.sent(), missing.first(unasked)),
             _ => Default::default(),
         };
-        on_thread(move || dump::serve_pages_after(record.init, sent, first)).await
+        on_thread(move || dump::serve_pages(record.init, sent, first)).await
     }
 
     /// It is frozen no more, and packets reach it again, unless it has arrived asleep.

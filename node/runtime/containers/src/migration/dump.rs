@@ -160,13 +160,6 @@ impl BriefDump {
     }
 }
 
-/// Whether the container is captured and held.
-#[must_use]
-pub fn is_held(work_dir: &WorkDir) -> bool {
-    let status = Holder::connect(&work_dir.holder()).and_then(|mut holder| holder.status(soon(SETTLING)));
-    matches!(status, Ok(Status::Held { .. } | Status::Killed { .. }))
-}
-
 /// Lets a container run on that may be held; nothing to do if it is not.
 ///
 /// # Errors
@@ -233,20 +226,11 @@ pub fn kill(work_dir: &WorkDir, init: Init) -> Result<(), ErrorKind> {
 }
 
 /// A stream on which the memory of a held container is served, by a thread of its own, until the other side hangs up. `sent` is what
-/// it may have had of that before.
+/// it may have had of that before. The stream begins with the `first` pages, without a request.
 ///
 /// # Errors
 /// [`ErrorKind::NotRunning`] if its processes are gone.
-pub fn serve_pages(init: Init, sent: Arc<precopy::Sent>) -> Result<UnixStream, ErrorKind> {
-    serve_pages_after(init, sent, MissingPages::default())
-}
-
-/// As [`serve_pages`]. The stream begins with the `first` pages, without a request.
-pub(crate) fn serve_pages_after(
-    init: Init,
-    sent: Arc<precopy::Sent>,
-    first: MissingPages,
-) -> Result<UnixStream, ErrorKind> {
+pub(crate) fn serve_pages(init: Init, sent: Arc<precopy::Sent>, first: MissingPages) -> Result<UnixStream, ErrorKind> {
     let tasks = tasks(init)?.into_iter().map(|(image, pid)| (image, Pid::from_raw(pid)));
     let server = Server::new(tasks).after(sent).beginning_with(first);
     let (ours, theirs) =
@@ -260,15 +244,6 @@ pub(crate) fn serve_pages_after(
     let started = std::thread::Builder::new().name("pages-source".into()).spawn(serve);
     started.map_err(ErrorKind::io("start a thread for pages of", Path::new("/proc")))?;
     Ok(ours)
-}
-
-/// Of the pages that a captured container's images leave out and that were not pre-copied, the ones that are likely to be
-/// touched first, packed.
-///
-/// # Errors
-/// [`ErrorKind::NotRunning`] if its processes are gone, [`ErrorKind::Along`].
-pub fn pack_prefetch(init: Init, images: &Path, told: Option<&precopy::Final>) -> Result<Vec<u8>, ErrorKind> {
-    Ok(missing_pages(init, images, told)?.pack_shortest()?)
 }
 
 /// The pages that a captured container's images leave out and that were not pre-copied.

@@ -86,7 +86,7 @@ impl Commands {
             (core.site.describe_baseline(&container), passages::advised_baseline(core, &container, &sites), sites)
         });
         let (baseline, advised_baseline, sites) = sites.await?;
-        let predicted = self.event_loop.core(move |core| core.site.predict_downtime_of(now(), &container, memory));
+        let predicted = self.event_loop.core(move |core| core.site.predict_downtime(now(), &container, memory));
         let predicted_downtime_ms = if stopped { Millis(0) } else { predicted.await? };
         let view = |obstacle: Obstacle| ObstacleView {
             problem: format!("{} {}", obstacle.process.as_deref().unwrap_or("the container"), obstacle.object),
