@@ -7,7 +7,7 @@ use clap::Args;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use godwit_api::view::FileAction;
-use godwit_containers::copy::volume;
+use godwit_copy::volume;
 use godwit_daemon::stop_signals::StopSignals;
 use godwit_project::client::ApiClient;
 use godwit_project::files::remote::RemoteFiles;

@@ -146,8 +146,5 @@ pub(crate) fn is_overlays(attribute: &[u8]) -> bool {
     attribute.starts_with(b"trusted.overlay.")
 }
 
-/// The attribute of a volume's root that holds its lineage. A file system that cannot store it still takes the volume.
-pub const LINEAGE: &str = "trusted.godwit.lineage";
-
 /// Marks an opaque directory.
 pub(crate) const OPAQUE: &str = "trusted.overlay.opaque";

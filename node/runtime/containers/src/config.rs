@@ -1,9 +1,8 @@
 //! Settings of the runtime: which engine, its directories, and the mesh's network.
 
-use std::collections::BTreeSet;
-use std::net::Ipv4Addr;
 use std::path::PathBuf;
 
+pub use godwit_options::engine::{EngineKind, KubernetesSettings};
 use godwit_protocol::bounded::Text;
 use godwit_protocol::device::{Build, DeviceKind, DeviceNeeds};
 use godwit_protocol::{ContainerId, MeshId};
@@ -41,41 +40,6 @@ pub(super) struct AssignedDevices {
 
 impl AssignedDevices {
     pub const FILE: &str = "assigned-devices.json";
-}
-
-/// Which engine, and where it is.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum EngineKind {
-    /// Docker, at this socket.
-    Docker(PathBuf),
-    /// Runc, without a daemon.
-    Runc,
-    /// The kubelet and containerd of a cluster's node.
-    Kubernetes(Box<KubernetesSettings>),
-}
-
-impl EngineKind {
-    /// Whether a container with these options has its ports published by DNAT alone, so that no socket marks them as taken.
-    pub fn publishes_by_dnat(&self, options: &godwit_options::RunOptions) -> bool {
-        *self == Self::Runc || options.group.as_ref().is_some_and(|group| group.provides_network)
-    }
-}
-
-/// Settings of the Kubernetes engine.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct KubernetesSettings {
-    /// The site's credentials, which also name the cluster.
-    pub kubeconfig: PathBuf,
-    /// The node's name.
-    pub node: String,
-    /// containerd's socket; found if absent.
-    pub containerd: Option<PathBuf>,
-    /// The site's address, which connections through a Service get as their source.
-    pub address: Ipv4Addr,
-    /// The namespaces in which the Pods of other clusters may run.
-    pub guest_namespaces: BTreeSet<String>,
-    /// Those of [`godwit_options::SENSITIVE`] that their templates may use.
-    pub guest_fields: BTreeSet<String>,
 }
 
 /// Directories, programs and addresses of the runtime.

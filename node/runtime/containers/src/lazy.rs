@@ -309,7 +309,7 @@ impl ProtectionOps for LazyRuntime {
 impl DiskOps for LazyRuntime {
     delegate! {
         container_files() -> Vec<ContainerFiles>;
-        file_root(container: ContainerId, volume: Option<String>, path: PathBuf) -> (crate::copy::FileRoot, PathBuf);
+        file_root(container: ContainerId, volume: Option<String>, path: PathBuf) -> (godwit_copy::FileRoot, PathBuf);
         pause_for_room(container: ContainerId) -> ();
         resume_with_room(container: ContainerId) -> bool;
         image_disk_size(image: ImageId) -> u64;

@@ -35,7 +35,6 @@ pub mod api_socket;
 pub mod blocking;
 pub mod config;
 pub mod containers;
-pub mod copy;
 pub mod disk;
 pub mod doctor;
 pub mod engine;

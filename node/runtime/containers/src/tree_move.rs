@@ -13,7 +13,7 @@ use rustix::fs::{CWD, RenameFlags, renameat_with};
 use super::ErrorKind;
 use super::blocking::on_thread;
 use super::disk::{free_bytes, sync, tree_size};
-use crate::copy::scratch;
+use godwit_copy::scratch;
 
 /// Moves a tree to a path that is free or an empty directory. Between mounts it is copied with all attributes.
 pub async fn move_tree(from: &Path, to: &Path) -> Result<(), ErrorKind> {

@@ -9,15 +9,13 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Component, Path, PathBuf};
 
+use godwit_options::volume::CONTENT;
 use rustix::fs::{FileType, Mode, OFlags, mkdirat, mknodat, openat};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 /// The destination of the list's mount.
 pub const LIST: &str = "/dev/volumes.json";
-
-/// The file or directory that containers see of a path volume.
-pub const CONTENT: &str = "content";
 
 /// The part of a volume that is mounted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

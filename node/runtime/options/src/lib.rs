@@ -1,5 +1,6 @@
 //! The options of `docker run` that travel with a container, and the rules that both the API and the runtime enforce for them.
 
+mod address_range;
 mod backup;
 mod backup_calendar;
 mod baseline;
@@ -7,6 +8,7 @@ pub mod clock;
 pub mod dependencies;
 mod devices;
 mod directories;
+pub mod engine;
 pub mod error;
 mod host;
 mod named_networks;
@@ -28,6 +30,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
+pub use address_range::AddressRange;
 pub use backup::BackupSchedule;
 pub use backup_calendar::BackupCalendar;
 pub use baseline::BaselineChoice;

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
+use godwit_admission::{FormerGrants, Grants, Policy, Privilege, Privileges, has_ceiling};
 use godwit_api::view::DefaultLimitsView;
-use godwit_containers::admission::{FormerGrants, Grants, Policy, Privilege, Privileges, has_ceiling};
-use godwit_containers::network::lan::AddressRange;
+use godwit_options::AddressRange;
 use godwit_protocol::{Bytes, MilliCpu};
 use toml::Value;
 
@@ -28,7 +28,7 @@ pub(super) fn policy(layers: &Layers) -> Result<Policy, BadConfig> {
         guest_pids: Some(layers.get("guest_pids_limit", parse::integer(0, PIDS_MAX))?).filter(|most| *most > 0),
         guest_ceiling: (
             MilliCpu(layers.get("guest_cpu_m", parse::integer(10, 1_000_000))?)
-                .min(godwit_containers::monitor::machine_cpu()),
+                .min(godwit_options::engine::machine_cpu()),
             Bytes(layers.get("guest_memory_mb", parse::integer(6_u64, 1 << 30))? << 20),
         ),
         guest_service_images: layers.get("guest_service_images", image_patterns)?,

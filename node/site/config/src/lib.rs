@@ -21,8 +21,8 @@ use std::time::Duration;
 pub use access::Access;
 pub use example_file::example;
 use godwit_api::view::{ConstraintsView, Registration};
-use godwit_containers::config::{EngineKind, KubernetesSettings};
 use godwit_net::ReachSettings;
+use godwit_options::engine::{EngineKind, KubernetesSettings};
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::constraints::{Label, MAX_LABELS};
 use godwit_protocol::handoff::Timeouts;
@@ -160,9 +160,9 @@ pub struct Config {
     /// The capabilities beyond Docker's default set that guests may have.
     pub guest_capabilities: godwit_protocol::application::AddedCapabilities,
     /// The grants and limits for deployers and guests.
-    pub admission: godwit_containers::admission::Policy,
+    pub admission: godwit_admission::Policy,
     /// What the containers from before this site's upgrade may have beyond that.
-    pub former_grants: godwit_containers::admission::FormerGrants,
+    pub former_grants: godwit_admission::FormerGrants,
     /// Whether 0.4.0, with these settings, let a new container run at any operator's sites.
     pub was_open_to_all: bool,
     /// Logging.

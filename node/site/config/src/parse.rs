@@ -8,9 +8,9 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
 use godwit_api::view::Registration;
-use godwit_containers::migration::work_dir::WorkDir;
 use godwit_ledger::store::FEWEST_RETAINED;
 use godwit_options::SENSITIVE;
+use godwit_options::engine::RUN_DIR_BYTES_MAX;
 use godwit_protocol::application::AddedCapabilities;
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::constraints::{
@@ -103,7 +103,7 @@ pub(super) fn auto_or_path(value: &Value) -> Result<Option<PathBuf>, String> {
 /// A directory short enough for the paths of the UNIX sockets in it.
 pub(super) fn socket_dir(value: &Value) -> Result<PathBuf, String> {
     let expected = || "an absolute path of at most 40 bytes, because UNIX socket paths are limited".to_owned();
-    path(value).ok().filter(|path| WorkDir::fits(path)).ok_or_else(expected)
+    path(value).ok().filter(|path| path.join("").as_os_str().len() <= RUN_DIR_BYTES_MAX).ok_or_else(expected)
 }
 
 pub(super) fn optional_path(value: &Value) -> Result<Option<PathBuf>, String> {

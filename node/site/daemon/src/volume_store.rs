@@ -14,8 +14,8 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use godwit_containers::containers::KEPT;
-use godwit_containers::copy::volume::aside_name;
 use godwit_containers::tree_move::{rename_synced, sync_name};
+use godwit_copy::volume::aside_name;
 use godwit_protocol::record::volume::VolumeEntry;
 use godwit_protocol::volume::{VolumeId, is_kept_name};
 use godwit_protocol::{Hash, SiteId, encode};

@@ -11,7 +11,7 @@ use godwit_config::storage::json;
 use godwit_config::storage::layout::{ENGINE, LEDGER, REPLACED, WAL};
 use godwit_config::storage::rebuild::ASIDE;
 use godwit_containers::containers::EVICTED;
-use godwit_containers::copy::scratch;
+use godwit_copy::scratch;
 use godwit_protocol::ContainerId;
 use godwit_protocol::operator::Home;
 use serde::{Deserialize, Serialize};

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use godwit_api::view::FileAction;
-use godwit_containers::copy::{FileTree, archive};
+use godwit_copy::{FileTree, archive};
 use godwit_project::client::{ApiClient, volumes};
 use godwit_project::files::remote::{RemoteFiles, note_skipped};
 use godwit_project::terminal::error::CliError;

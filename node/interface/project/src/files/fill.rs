@@ -5,7 +5,7 @@ use std::io::{BufRead, Write};
 use std::sync::Arc;
 
 use godwit_api::view::{Deploy, FileAction, SiteView, VolumeList, VolumeView};
-use godwit_containers::copy::fill::{FillPlan, Manifest, RawPath, first_plan, read_line, write_line};
+use godwit_copy::fill::{FillPlan, Manifest, RawPath, first_plan, read_line, write_line};
 use godwit_protocol::SiteId;
 use godwit_protocol::bounded::Text;
 use godwit_protocol::version::RELEASE_5_RULES;

@@ -1,4 +1,4 @@
-//! Copies files between this machine and containers or volumes, through a site's API. [`godwit_containers::copy`] has the formats.
+//! Copies files between this machine and containers or volumes, through a site's API. [`godwit_copy`] has the formats.
 
 pub mod fill;
 pub mod remote;

@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use godwit_api::view::{DockerContainerView, DockerMountView, is_anonymous_in_docker};
-use godwit_containers::containers::unnamed_volume;
 use godwit_options::is_path_volume;
+use godwit_options::volume::unnamed_volume;
 use godwit_protocol::bounded::{List, Text};
 
 use super::fleets::FleetStep;

@@ -1,6 +1,6 @@
 //! Reads a project in view of the mesh's LANs, which decide whether an address on a `macvlan` network is a LAN address.
 
-use godwit_containers::network::lan::AddressRange;
+use godwit_options::AddressRange;
 use godwit_protocol::Address;
 use godwit_protocol::lan::LAN_LABEL;
 

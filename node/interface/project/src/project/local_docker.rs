@@ -6,7 +6,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use godwit_api::view::is_anonymous_in_docker;
-use godwit_containers::engine::docker::has_mesh_id;
+use godwit_options::engine::has_mesh_id;
 use godwit_options::is_path_volume;
 use godwit_os::deadline::program::within;
 use godwit_os::deadline::scaled;

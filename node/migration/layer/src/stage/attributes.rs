@@ -41,7 +41,7 @@ pub(super) fn set_attributes(
     for xattr in &attributes.xattrs {
         let name = OsStr::from_bytes(&xattr.name);
         match rustix::fs::lsetxattr(&path, name, &xattr.value, rustix::fs::XattrFlags::empty()) {
-            Err(rustix::io::Errno::NOTSUP | rustix::io::Errno::PERM) if name == crate::LINEAGE => {}
+            Err(rustix::io::Errno::NOTSUP | rustix::io::Errno::PERM) if name == godwit_os::disk::LINEAGE => {}
             set => set?,
         }
     }

@@ -24,7 +24,7 @@ use godwit_options::NetworkOptions;
 use godwit_os::uptime_ms;
 use godwit_protocol::{Address, ContainerId};
 use rtnetlink::packet_route::route::RouteType;
-pub use segment::{AddressRange, Broadcasts, Segment};
+pub use segment::{Broadcasts, Segment};
 pub use table::address_of;
 pub(super) use table::mesh_address_of;
 use table::{Claim, Entry, is_recent};

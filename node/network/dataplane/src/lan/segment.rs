@@ -2,9 +2,9 @@
 
 use std::net::Ipv4Addr;
 use std::os::fd::AsRawFd;
-use std::str::FromStr;
 use std::{fmt, io};
 
+use godwit_options::AddressRange;
 use nix::net::if_::{InterfaceFlags, if_nametoindex};
 use nix::sys::socket::{LinkAddr, MsgFlags, bind, sendto};
 use socket2::{Domain, Socket, Type};
@@ -12,42 +12,6 @@ use tokio::net::UdpSocket;
 
 use crate::arp;
 use crate::interface::{BRIDGE, LocalNetwork, local_networks, mac_of};
-
-/// Consecutive IPv4 addresses, written `ADDRESS`, `FIRST-LAST` or `NETWORK/PREFIX`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct AddressRange {
-    first: Ipv4Addr,
-    last: Ipv4Addr,
-}
-
-impl AddressRange {
-    fn masked(address: u32, mask: u32) -> Self {
-        Self { first: (address & mask).into(), last: (address | !mask).into() }
-    }
-
-    pub fn holds(&self, address: Ipv4Addr) -> bool {
-        (self.first..=self.last).contains(&address)
-    }
-
-    pub fn overlaps(&self, other: &Self) -> bool {
-        self.first <= other.last && other.first <= self.last
-    }
-}
-
-impl FromStr for AddressRange {
-    type Err = ();
-
-    fn from_str(text: &str) -> Result<Self, ()> {
-        let address = |text: &str| text.parse::<Ipv4Addr>().map_err(drop);
-        if let Some((network, prefix)) = text.split_once('/') {
-            let (network, prefix) = (address(network)?, prefix.parse::<u32>().map_err(drop)?);
-            let mask = u32::MAX.checked_shl(32_u32.checked_sub(prefix).ok_or(())?).ok_or(())?;
-            return Some(Self::masked(network.into(), mask)).filter(|range| range.first == network).ok_or(());
-        }
-        let (first, last) = text.split_once('-').unwrap_or((text, text));
-        Some(Self { first: address(first)?, last: address(last)? }).filter(|range| range.first <= range.last).ok_or(())
-    }
-}
 
 /// An interface of this host with one of its subnets. It is displayed as that subnet.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -17,9 +17,9 @@ use super::job::JobLogs;
 use super::pod::PodRuns;
 use crate::admission::{Admitted, SiteLimits};
 use crate::config::Config;
-use crate::copy::directories;
 use crate::disk::{read_at_most, write_json_synced};
 use crate::{Deploy, ErrorKind};
+use godwit_copy::directories;
 
 /// The statically linked init programs of Docker's and Podman's packages.
 const INIT_PROGRAMS: [&str; 6] = [

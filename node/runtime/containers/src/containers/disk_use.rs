@@ -11,9 +11,9 @@ use godwit_protocol::{ContainerId, ImageId};
 
 use super::Containers;
 use crate::blocking::{QUICK, SLOW, on_thread, within};
-use crate::copy::FileRoot;
 use crate::migration::process::Init;
 use crate::{Answer, ErrorKind, State};
+use godwit_copy::FileRoot;
 
 /// The operations behind disk limits and copies of files.
 pub trait DiskOps {

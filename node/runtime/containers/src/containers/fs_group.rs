@@ -1,6 +1,6 @@
 //! Gives the claims of a new Pod to its `fsGroup`, once and before any of its containers has them mounted.
 
-use godwit_oci::remount::CONTENT;
+use godwit_options::volume::CONTENT;
 
 use super::Containers;
 use super::volume_dirs::VolumeDirs;

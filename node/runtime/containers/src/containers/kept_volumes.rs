@@ -13,18 +13,19 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use godwit_oci::member::SHM;
-use godwit_oci::remount::CONTENT;
+use godwit_options::volume::CONTENT;
+use godwit_options::volume::unnamed_volume;
 use godwit_protocol::{ContainerId, Hash};
 use tokio::sync::Mutex;
 
 use super::Containers;
 use super::volume_dirs::VolumeDirs;
 use crate::blocking::on_thread;
-use crate::copy::scratch;
-use crate::copy::volume::aside_name;
 use crate::engine::Container;
 use crate::tree_move::{delete_tree, rename_synced, sync_name};
 use crate::{Deploy, ErrorKind, Spec, State};
+use godwit_copy::scratch;
+use godwit_copy::volume::aside_name;
 
 /// Held while a member with named volumes is removed. Two at once would each leave a shared volume to the other.
 static LEAVING: Mutex<()> = Mutex::const_new(());
@@ -90,11 +91,6 @@ pub fn kept_name(deploy: &Deploy, at: &str) -> Option<String> {
 /// Whether the volume at a mount point outlives a removal, and so stays with a stateless container too.
 pub(super) fn is_lasting(deploy: &Deploy, at: &str) -> bool {
     kept_name(deploy, at).is_some() || deploy.options.pod.is_none() && at != SHM
-}
-
-/// The name under which the volume at a mount point is kept, if its container has this `volume_prefix` and no name for it.
-pub fn unnamed_volume(prefix: &str, at: &str) -> String {
-    format!("{prefix}.{}", Hash::of_parts("godwit/volume", &[at.as_bytes()]).short())
 }
 
 /// Moves one scope's kept volumes into another's. A volume whose name is taken there gets the present time as a suffix.

@@ -70,7 +70,7 @@ use godwit_checkpoint::precopy;
 use godwit_os::deadline::scaled;
 use godwit_protocol::{Address, ContainerId, Millis};
 pub use kept_volumes::{
-    KEPT, keep_unnamed_volumes, kept_name, kept_volumes_dir, merge_kept_volumes, sweep_kept_volumes, unnamed_volume,
+    KEPT, keep_unnamed_volumes, kept_name, kept_volumes_dir, merge_kept_volumes, sweep_kept_volumes,
 };
 pub use name_servers::NameServers;
 use parking_lot::{Mutex, MutexGuard};

@@ -70,7 +70,7 @@ impl Containers {
     /// A deployment with the limits that this site gives to a guest.
     fn as_admitted(&self, deploy: Deploy) -> Deploy {
         let admitted = self.gate.as_ref().and_then(|gate| gate.proof_of(&deploy).ok());
-        admitted.map(|it| it.limits().applied_to(&deploy)).unwrap_or(deploy)
+        admitted.map(|it| deploy.within(it.limits())).unwrap_or(deploy)
     }
 
     /// Ends the stream of a container that was never prepared, and keeps its pages for a later attempt.

@@ -14,11 +14,11 @@ use godwit_protocol::ContainerId;
 use super::Containers;
 use super::kept_volumes::{KEPT, as_removed, each_volume, kept_name};
 use super::volume_dirs::VolumeDirs;
-use crate::copy::scratch;
 use crate::disk::sync;
 use crate::migration::saved::Unpacked;
 use crate::tree_move::{delete_blocking, delete_tree, rename_synced};
 use crate::{ErrorKind, State};
+use godwit_copy::scratch;
 
 fn staged_dir(state: &Path, container: ContainerId) -> PathBuf {
     state.join("staged").join(container.to_string())

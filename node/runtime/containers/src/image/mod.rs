@@ -21,6 +21,7 @@ use std::io::{self, BufRead, BufReader, Read, Write};
 use std::path::Path;
 
 use flate2::read::MultiGzDecoder;
+pub use godwit_options::engine::full_name;
 use godwit_protocol::container::MAX_LAYERS;
 use godwit_protocol::{ImageId, LayerId};
 use serde::Deserialize;
@@ -83,14 +84,6 @@ pub fn layer_id(text: &str) -> Option<LayerId> {
 /// The image that a reference names by its whole id.
 pub fn parse_id(reference: &str) -> Option<ImageId> {
     reference.strip_prefix("sha256:").unwrap_or(reference).parse().ok()
-}
-
-/// An image's name in Docker's short form, with a tag: `docker.io/library/redis` is `redis:latest`.
-pub fn full_name(name: &str) -> String {
-    let name = name.strip_prefix("docker.io/").unwrap_or(name);
-    let name = name.strip_prefix("library/").unwrap_or(name);
-    let tagged = name.rsplit('/').next().is_some_and(|last| last.contains([':', '@']));
-    if tagged { name.to_owned() } else { format!("{name}:latest") }
 }
 
 /// A reference without its tag or digest.

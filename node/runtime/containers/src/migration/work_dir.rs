@@ -10,12 +10,6 @@ use nix::mount::{MntFlags, umount2};
 
 use crate::ErrorKind;
 
-/// The longest path of a Unix socket (`sun_path` in unix(7)), without the zero at its end.
-const SOCKET_PATH_MAX: usize = 107;
-
-/// The longest name of a socket in the directory, `work/lazy-pages.socket`, with its separator.
-const SOCKET_NAME_MAX: usize = 24;
-
 /// One container's directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WorkDir {
@@ -36,12 +30,6 @@ impl WorkDir {
     #[must_use]
     pub fn arriving(run: &Path, state: &Path, container: ContainerId) -> Self {
         Self { lost: state.join("lost").join(container.to_string()), ..Self::of(run, container) }
-    }
-
-    /// Whether sockets below `run` have paths that the system takes.
-    #[must_use]
-    pub fn fits(run: &Path) -> bool {
-        Self::of(run, ContainerId([0; 16])).root.as_os_str().len() + SOCKET_NAME_MAX <= SOCKET_PATH_MAX
     }
 
     /// Makes it, for the owner only.
@@ -181,17 +169,15 @@ mod tests {
     }
 
     #[test]
-    fn the_usual_directory_has_room_for_all_names_of_sockets_and_a_deep_one_is_found_out() {
-        let run = Path::new("/run/godwit");
-        assert!(WorkDir::fits(run));
-        let work_dir = WorkDir::of(run, ContainerId([0xff; 16]));
+    fn the_longest_directory_that_the_settings_accept_has_room_for_all_sockets() {
+        let run = "/".repeat(godwit_options::engine::RUN_DIR_BYTES_MAX);
+        let work_dir = WorkDir::of(Path::new(&run), ContainerId([0xff; 16]));
         for socket in
             [work_dir.holder(), work_dir.guard(), work_dir.lazy_pages(), work_dir.root().join(godwit_oci::SOCKET)]
         {
-            assert!(socket.as_os_str().len() <= SOCKET_PATH_MAX, "{}", socket.display());
-            assert!(socket.as_os_str().len() - work_dir.root().as_os_str().len() <= SOCKET_NAME_MAX);
+            // `sun_path` in unix(7), without the zero at its end.
+            assert!(socket.as_os_str().len() <= 107, "{}", socket.display());
         }
-        assert!(!WorkDir::fits(Path::new("/a/folder/that/somebody/has/put/deep/below/others/of/his")));
     }
 
     #[test]

@@ -131,11 +131,6 @@ pub(crate) fn has_spare_memory() -> bool {
     within.into_iter().chain([free(host)]).all(|free| free >= SPARE_MEMORY)
 }
 
-/// All CPUs of the machine. Without bound if they cannot be read.
-pub fn machine_cpu() -> MilliCpu {
-    host::read().map_or(MilliCpu(u32::MAX), |reading| reading.cpu_total)
-}
-
 /// Measures the site's load; each sample is about the time since the one before.
 #[derive(Debug)]
 pub struct Sampler {

@@ -263,7 +263,7 @@ impl Admission {
             Some(_) => Asker::Tenant,
             None => Asker::Deployer,
         };
-        self.gate.policy().admit_entry_port(asker, port)
+        self.gate.policy().admit_entry_port(asker, port.site)
     }
 
     /// Whether an admin has deployed a container, or a member of its group.

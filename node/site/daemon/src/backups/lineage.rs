@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use godwit_api::view::BackupView;
-use godwit_containers::copy::lineage;
+use godwit_copy::lineage;
 use godwit_ledger::state::State;
 use godwit_protocol::ContainerId;
 use godwit_protocol::attributes::Tag;

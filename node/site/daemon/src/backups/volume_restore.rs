@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use godwit_api::error::ApiProblem;
 use godwit_api::view::{RestoreBackup, RestoredBackup, RestoredContainer};
-use godwit_containers::copy::volume::aside_name;
 use godwit_containers::traits::StateOps;
+use godwit_copy::volume::aside_name;
 use godwit_ledger::state::State;
 use godwit_os::deadline::scaled;
 use godwit_protocol::ContainerId;

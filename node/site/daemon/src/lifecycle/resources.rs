@@ -16,7 +16,7 @@ pub(super) fn check(deploy: &Deploy) -> Result<(), ApiProblem> {
 
 /// Refuses a CPU limit that this site's engine would refuse.
 pub(crate) fn check_cpu(engine: &EngineKind, deploy: &Deploy) -> Result<(), ApiProblem> {
-    let (wanted, most) = (deploy.cpu_m.0, monitor::machine_cpu().0);
+    let (wanted, most) = (deploy.cpu_m.0, godwit_options::engine::machine_cpu().0);
     let is_refused = match engine {
         EngineKind::Docker(_) => (1..MIN_CPU_M).contains(&wanted) || wanted > most,
         EngineKind::Runc => (1..MIN_CPU_M).contains(&wanted),

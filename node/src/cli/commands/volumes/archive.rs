@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use godwit_api::view::{ContainerState, ContainerView, FileAction, VolumeList, VolumeView};
-use godwit_containers::copy::volume;
+use godwit_copy::volume;
 use godwit_project::client::{ApiClient, volumes};
 use godwit_project::files::remote::{RemoteFiles, note_skipped};
 use godwit_project::terminal::error::CliError;

@@ -2,7 +2,7 @@
 //! volume, and a rollback needs the earlier files.
 
 use godwit_api::view::Deploy;
-use godwit_containers::copy::directories::{Unpacked, pack};
+use godwit_copy::directories::{Unpacked, pack};
 use godwit_options::{ConfigDirectory, FILES_MAX};
 
 use super::{PathVolume, ProjectPaths, is_read_only_copy};

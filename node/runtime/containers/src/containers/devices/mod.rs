@@ -145,7 +145,7 @@ impl Containers {
     ) -> Result<(), ErrorKind> {
         let limits = self.config.site_limits(deploy.container)?;
         let is_ram = its.among(present).iter().any(|index| present[*index].device.is_unified);
-        if is_ram && limits.ceiling.is_some() && its.needs.each().memory > limits.applied_to(deploy).memory {
+        if is_ram && limits.ceiling.is_some() && its.needs.each().memory > deploy.within(&limits).memory {
             let why = "this GPU's memory is the site's RAM, so a guest reserves no more of it than its memory limit";
             return Err(refused(why.into()));
         }

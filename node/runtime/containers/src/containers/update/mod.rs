@@ -224,7 +224,7 @@ impl Containers {
         for volume in adopted.iter_mut().filter(|volume| !volume.kept.exists()) {
             volume.kept = self.kept_dir(entry.intent.scope).join(volume.kept.file_name().unwrap_or_default());
         }
-        adopted.extract_if(.., |volume| !volume.kept.exists()).for_each(|new| crate::copy::lineage::begin(&new.own));
+        adopted.extract_if(.., |volume| !volume.kept.exists()).for_each(|new| godwit_copy::lineage::begin(&new.own));
         for (_, replaced) in &moves {
             delete_tree(replaced).await?;
         }

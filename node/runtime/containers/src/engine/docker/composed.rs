@@ -14,6 +14,7 @@ use bollard::query_parameters::{
     StopContainerOptions,
 };
 use bollard::{API_DEFAULT_VERSION, Docker};
+use godwit_options::engine::has_mesh_id;
 use godwit_os::deadline::scaled;
 
 use super::LABEL_MESH;
@@ -52,11 +53,6 @@ fn name_of(container: &ContainerSummary) -> Option<String> {
     // A link adds a name of the form `/OTHER/ALIAS`.
     let mut names = container.names.iter().flatten().map(|name| name.trim_start_matches('/'));
     names.find(|name| !name.contains('/')).or(container.id.as_deref()).map(str::to_owned)
-}
-
-/// Whether a container's name has a short id of the mesh. Its labels prove nothing, since `docker commit` passes them on.
-pub fn has_mesh_id(name: &str) -> bool {
-    name.split('.').skip(1).any(|part| part.get(..8).is_some_and(|id| id.bytes().all(|byte| byte.is_ascii_hexdigit())))
 }
 
 pub struct NamedVolume {

@@ -183,10 +183,10 @@ impl DockerRuntime {
         let image = self.expect_image(spec.image.id).await?;
         let mut body = self.body(spec, image.id, self.knows_runtime().await?, has_six)?;
         let limits = self.config.site_limits(deploy.container)?;
-        super::options::apply(&mut body, &limits.applied_to(deploy), &image.config, &self.config);
+        super::options::apply(&mut body, &deploy.within(&limits), &image.config, &self.config);
         self.bind_resolv_conf(&mut body, deploy);
         super::host::apply(&mut body, deploy, self.config.range.gateway());
-        set_limits(body.host_config.get_or_insert_default(), &limits.applied_to(deploy), limits.pids);
+        set_limits(body.host_config.get_or_insert_default(), &deploy.within(&limits), limits.pids);
         self.join_group(&mut body, deploy)?;
         // NVIDIA's runtime would give the container every GPU that its environment names.
         let runtime = &mut body.host_config.get_or_insert_default().runtime;
@@ -333,7 +333,7 @@ fn has_range(found: &NetworkInspect, range: Range) -> bool {
 /// Sets the limits of the container's cgroup. To Docker too, 0 means none.
 fn set_limits(host: &mut HostConfig, deploy: &Deploy, pids: Option<u32>) {
     // Docker refuses a limit above the machine's CPUs, with which a container may arrive if it reserves less.
-    host.nano_cpus = Some(i64::from(deploy.cpu.min(crate::monitor::machine_cpu()).0) * 1_000_000);
+    host.nano_cpus = Some(i64::from(deploy.cpu.min(godwit_options::engine::machine_cpu()).0) * 1_000_000);
     host.memory = i64::try_from(deploy.memory.0).ok();
     // Memory that was swapped out would be read back by every capture.
     host.memory_swap = host.memory;
@@ -364,7 +364,7 @@ mod tests {
         let (mut host, mut deploy) = (HostConfig::default(), spec().deploy);
         deploy.cpu.0 = u32::MAX;
         set_limits(&mut host, &deploy, None);
-        assert_eq!(host.nano_cpus, Some(i64::from(crate::monitor::machine_cpu().0) * 1_000_000));
+        assert_eq!(host.nano_cpus, Some(i64::from(godwit_options::engine::machine_cpu().0) * 1_000_000));
     }
 
     #[test]

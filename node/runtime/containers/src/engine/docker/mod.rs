@@ -47,7 +47,7 @@ use std::time::Instant;
 use async_trait::async_trait;
 use bollard::query_parameters::{StartContainerOptions, StopContainerOptionsBuilder};
 use bollard::{API_DEFAULT_VERSION, Docker};
-pub use composed::{ComposedContainer, ComposedMount, ComposedProject, NamedVolume, has_mesh_id};
+pub use composed::{ComposedContainer, ComposedMount, ComposedProject, NamedVolume};
 pub use create::RUNTIME;
 pub(crate) use create::{GATEWAY_MODE, NETWORK, routes_directly};
 pub use exposure::Exposure;

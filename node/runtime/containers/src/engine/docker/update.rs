@@ -43,7 +43,7 @@ impl DockerRuntime {
     }
 
     pub(super) async fn change_limits(&self, found: &Container, spec: &Spec) -> Result<(), ErrorKind> {
-        let Deploy { cpu, memory, .. } = self.config.site_limits(spec.deploy.container)?.applied_to(&spec.deploy);
+        let Deploy { cpu, memory, .. } = spec.deploy.within(&self.config.site_limits(spec.deploy.container)?);
         let inspected = self.docker.inspect_container(&found.id, None::<InspectContainerOptions>).await?;
         let (present, most) = (inspected.host_config.unwrap_or_default(), site_cpu());
         let [nano_cpus, all_cpus] = [cpu.min(most), most].map(|cpu| i64::from(cpu.0) * 1_000_000);

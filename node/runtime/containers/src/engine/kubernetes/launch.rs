@@ -146,7 +146,7 @@ impl Kubernetes {
     fn ticket_options(&self, spec: &Spec) -> Result<TicketOptions, ErrorKind> {
         let (limits, mut options) = (self.store.config.site_limits(spec.deploy.container)?, TicketOptions::default());
         options.pids_limit = limits.pids;
-        options.rlimits = bundle::rlimits(&limits.applied_to(&spec.deploy).options.ulimits);
+        options.rlimits = bundle::rlimits(&spec.deploy.within(&limits).options.ulimits);
         Ok(options)
     }
 

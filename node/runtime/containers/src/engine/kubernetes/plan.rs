@@ -37,7 +37,7 @@ impl Kubernetes {
             return Err(refused("a Pod needs a CPU limit and a memory limit".into()));
         }
         let mut template = without_data(Template::parse(&pod.template).map_err(refused)?, spec);
-        let limited = self.store.config.site_limits(deploy.container)?.applied_to(deploy);
+        let limited = deploy.within(&self.store.config.site_limits(deploy.container)?);
         template.remove_readiness_probe(member.is_some_and(|member| member.has_stand_in));
         if let Some(member) = member {
             // All members have one address, which a Service must not use because a helper is ready.

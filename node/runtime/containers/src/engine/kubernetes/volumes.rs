@@ -7,7 +7,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use godwit_oci::member::SHM;
-use godwit_oci::remount::CONTENT;
+use godwit_options::volume::CONTENT;
 use godwit_options::{PodMount, is_path_volume};
 use godwit_os::disk::give_to_group;
 use oci_spec::runtime::Mount;

@@ -156,7 +156,7 @@ impl Runc {
             fs::create_dir_all(&engine.records).map_err(ErrorKind::io("create", &engine.records))?;
             let limits = engine.config.site_limits(spec.deploy.container)?;
             let bundle = Bundle {
-                deploy: &limits.applied_to(&spec.deploy),
+                deploy: &spec.deploy.within(&limits),
                 pids_limit: limits.pids,
                 image: &image.run,
                 directory: &directory,

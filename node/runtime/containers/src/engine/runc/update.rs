@@ -42,7 +42,7 @@ impl Runc {
 
     pub(super) async fn change_limits(&self, found: &Container, spec: &Spec) -> Result<(), ErrorKind> {
         if found.state == State::Running {
-            let Deploy { cpu, memory, .. } = self.config.site_limits(spec.deploy.container)?.applied_to(&spec.deploy);
+            let Deploy { cpu, memory, .. } = spec.deploy.within(&self.config.site_limits(spec.deploy.container)?);
             let [quota, memory] = [u64::from(cpu.0) * u64::from(PERIOD_US) / 1000, memory.0]
                 .map(|limit| if limit == 0 { "-1".to_owned() } else { limit.to_string() });
             let swap = if counts_swap() { format!(" --memory-swap={memory}") } else { String::new() };

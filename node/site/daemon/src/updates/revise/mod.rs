@@ -32,11 +32,11 @@ use godwit_api::view::{
     Deploy, Revise, Revised, RevisionOutcome, RevisionState, RevisionView, Rollback, VolumeView, is_kept_for,
 };
 use godwit_containers::Spec;
-use godwit_containers::containers::unnamed_volume;
 use godwit_containers::traits::ImageOps;
 use godwit_ledger::refusal::{Refusal, VolumeObstacle};
 use godwit_ledger::state::{State, StoredRevision};
 use godwit_options::clock::now;
+use godwit_options::volume::unnamed_volume;
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::cluster::PodHome;
 use godwit_protocol::container::Image;

@@ -10,8 +10,8 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Component, Path, PathBuf};
 
 use flate2::read::MultiGzDecoder;
-use godwit_oci::remount::CONTENT;
 use godwit_options::is_path_volume;
+use godwit_options::volume::CONTENT;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use tar::{Builder, Entry, EntryType, Header};
 

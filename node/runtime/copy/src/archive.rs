@@ -8,7 +8,7 @@ use std::mem::ManuallyDrop;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-use godwit_oci::remount::CONTENT;
+use godwit_options::volume::CONTENT;
 use tar::{Archive, Builder, EntryType, Header};
 
 use super::tree::{FileAttributes, FileTree, TreeEntry, naming};

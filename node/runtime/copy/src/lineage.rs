@@ -5,7 +5,7 @@
 
 use std::path::Path;
 
-use godwit_layer::LINEAGE;
+use godwit_os::disk::LINEAGE;
 
 const DIGITS: usize = 16;
 

@@ -11,9 +11,9 @@ use data_encoding::BASE64;
 use flate2::Compression;
 use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
-use godwit_oci::remount::CONTENT;
 use godwit_options::RunOptions;
 use godwit_options::clock::now;
+use godwit_options::volume::CONTENT;
 use tar::{Builder, EntryType, Header};
 
 use super::archive::{append_symlink, attributes, below_top, each_entry};
@@ -81,7 +81,7 @@ fn unsupported() -> io::Error {
 }
 
 /// Unpacks a container's directories, each at the source of its bind. `volumes` are the paths of its volumes without a name.
-pub(crate) fn unpack_all(options: &RunOptions, volumes: &[String], binds: &[(PathBuf, String)]) -> io::Result<()> {
+pub fn unpack_all(options: &RunOptions, volumes: &[String], binds: &[(PathBuf, String)]) -> io::Result<()> {
     let mut total = Unpacked::default();
     for (directory, (place, _)) in options.host.directories.iter().zip(binds) {
         let tree = unpack(&directory.content, place, &mut total).map_err(naming(Path::new(&directory.path)))?;

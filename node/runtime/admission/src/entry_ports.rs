@@ -5,7 +5,6 @@ use std::ops::RangeInclusive;
 use serde::{Deserialize, Serialize};
 
 use super::policy::{Asker, Policy};
-use crate::Port;
 
 /// The reason why a site does not open a port. Sites report it, so variants are only appended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
@@ -39,11 +38,11 @@ impl PortRefusal {
 }
 
 impl Policy {
-    pub fn admit_entry_port(&self, asker: Asker, port: &Port) -> Result<(), PortRefusal> {
-        let allows = |ranges: &[RangeInclusive<u16>]| ranges.iter().any(|range| range.contains(&port.site));
+    pub fn admit_entry_port(&self, asker: Asker, port: u16) -> Result<(), PortRefusal> {
+        let allows = |ranges: &[RangeInclusive<u16>]| ranges.iter().any(|range| range.contains(&port));
         match asker {
             Asker::OtherOperator => Err(PortRefusal::OtherOperator),
-            _ if port.site == godwit_dns::PORT => Err(PortRefusal::Taken),
+            _ if port == godwit_dns::PORT => Err(PortRefusal::Taken),
             _ if !allows(&self.entry_ports) => Err(PortRefusal::NotAllowed),
             Asker::Tenant if !allows(&self.guest_entry_ports) => Err(PortRefusal::NotForGuests),
             _ => Ok(()),

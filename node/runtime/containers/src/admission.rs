@@ -1,21 +1,13 @@
-//! Admission: the [`Policy`] that judges a specification, and the [`Gate`] that holds the engine to its verdict.
+//! The [`Gate`] that holds the engine to the verdict of the admission [`Policy`].
 //!
 //! Invariant: a site's runtime creates a container only while an [`Admitted`] for exactly that specification exists, and only
 //! [`Gate::admit`] makes one.
 
-mod entry_ports;
-mod policy;
-mod ulimits;
-
 use std::sync::{Arc, Weak};
 
-pub use entry_ports::PortRefusal;
+pub use godwit_admission::*;
 pub use godwit_options::Refusal;
 use parking_lot::Mutex;
-pub use policy::{
-    Asker, Demands, FormerGrants, Grants, Policy, Privilege, Privileges, Request, ServiceImage, SiteLimits,
-};
-pub use ulimits::has_ceiling;
 
 use super::{Deploy, ErrorKind};
 
@@ -77,5 +69,20 @@ impl Gate {
         let verdict = admitted.iter().filter_map(Weak::upgrade).find(|verdict| verdict.deploy == *deploy);
         let unjudged = || ErrorKind::Unsupported("this site has not admitted the specification".into());
         verdict.map(|verdict| Admitted { verdict }).ok_or_else(unjudged)
+    }
+}
+
+impl Deploy {
+    /// The deployment with a value for each limit that has a ceiling, so that it inherits no higher one from its engine.
+    pub fn within(&self, limits: &SiteLimits) -> Self {
+        let mut deploy = self.clone();
+        if let Some((cpu, memory)) = limits.ceiling {
+            deploy.cpu = if deploy.cpu.0 == 0 { cpu } else { deploy.cpu };
+            deploy.memory = if deploy.memory.0 == 0 { memory } else { deploy.memory };
+        }
+        for (name, ulimit) in limits.default_ulimits() {
+            deploy.options.ulimits.entry(name.clone()).or_insert(ulimit);
+        }
+        deploy
     }
 }

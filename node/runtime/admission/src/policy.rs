@@ -15,8 +15,8 @@ use godwit_protocol::device::DeviceNeeds;
 use godwit_protocol::{Bytes, MilliCpu, SiteId};
 use serde::{Deserialize, Serialize};
 
-use crate::image::full_name;
-use crate::network::lan::AddressRange;
+use godwit_options::AddressRange;
+use godwit_options::engine::full_name;
 
 /// The highest limits that allow neither real-time scheduling nor a negative nice value.
 const UNPRIORITISED: [(&str, u64); 2] = [("nice", 20), ("rtprio", 0)];

@@ -7,7 +7,6 @@ use procfs::process::Process;
 use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit, setpriority_process};
 
 use super::SiteLimits;
-use crate::Deploy;
 
 /// `SCHED_OTHER`, `SCHED_BATCH` and `SCHED_IDLE`.
 const ORDINARY_POLICIES: [u32; 3] = [0, 3, 5];
@@ -41,19 +40,12 @@ impl SiteLimits {
         self.ulimits.iter().filter_map(|(name, most)| Some((name, resource(name)?, *most)))
     }
 
-    /// The deployment with a value for each limit that has a ceiling, so that it inherits no higher one from its engine. That
-    /// value is this process's own, if that is lower: a ceiling never raises a limit.
-    pub fn applied_to(&self, deploy: &Deploy) -> Deploy {
-        let mut deploy = deploy.clone();
-        if let Some((cpu, memory)) = self.ceiling {
-            deploy.cpu = if deploy.cpu.0 == 0 { cpu } else { deploy.cpu };
-            deploy.memory = if deploy.memory.0 == 0 { memory } else { deploy.memory };
-        }
-        for (name, resource, most) in self.ceilings() {
+    /// A value for each limit that has a ceiling. It is this process's own, if that is lower: a ceiling never raises a limit.
+    pub fn default_ulimits(&self) -> impl Iterator<Item = (&String, Ulimit)> {
+        self.ceilings().map(|(name, resource, most)| {
             let [soft, hard] = lowered(getrlimit(resource), most).map(u64::cast_signed);
-            deploy.options.ulimits.entry(name.clone()).or_insert(Ulimit { soft, hard });
-        }
-        deploy
+            (name, Ulimit { soft, hard })
+        })
     }
 
     /// Lowers the limits and priorities that a checkpoint has given to a process that has not run yet.

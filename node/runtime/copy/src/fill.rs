@@ -19,7 +19,7 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-use godwit_oci::remount::CONTENT;
+use godwit_options::volume::CONTENT;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
