@@ -89,7 +89,7 @@ pub enum Zone {
     Operator(Hash),
     /// Its operator's, and the shared one.
     Shared(Hash),
-    /// Every operator's: it was registered under rules 1, so its own is unknown.
+    /// Every operator's: it has no home, so its own is unknown.
     Homeless,
 }
 

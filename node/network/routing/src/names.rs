@@ -270,7 +270,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_container_resolves_names_while_its_register_is_overdue() {
-        let (mut mesh, data) = (Mesh::founded_at(4), tempfile::tempdir().unwrap());
+        let (mut mesh, data) = (Mesh::new(), tempfile::tempdir().unwrap());
         let [known, new, stranger] = [1, 2, 3].map(register);
         mesh.say(0, Message::Register(known.clone()));
         let unsettled = Markers(data.path().to_owned());
@@ -291,7 +291,7 @@ mod tests {
 
     #[test]
     fn a_guest_gets_neither_its_name_nor_an_alias_in_its_operators_scope() {
-        let mut mesh = Mesh::founded_at(4);
+        let mut mesh = Mesh::new();
         let instance = add_service(&mut mesh, &Default::default());
         let (own, mut guest) = (register(1), register(2));
         guest.name = Text::clipped("db");

@@ -283,7 +283,7 @@ mod tests {
 
     #[test]
     fn containers_reach_those_on_their_networks_and_those_of_their_project_that_have_none_yet() {
-        let state = &Mesh::founded_at(4).state;
+        let state = &Mesh::new().state;
         let rows = [
             (on(state, None, "shop", json!({ "front": {} })), "x.xx..."),
             (on(state, None, "shop", json!({ "back": {} })), ".xx...."),
@@ -313,7 +313,7 @@ mod tests {
             (Some(true), "b", Some(true), true),
             (Some(false), "a", Some(true), true),
         ] {
-            let mut mesh = Mesh::founded_at(4);
+            let mut mesh = Mesh::new();
             let attributes = on(&mesh.state, None, "a", json!({ "back": { "internal": first } }));
             mesh.say(0, Message::Register(register(1)).with_attributes(attributes.clone()));
             let mut deploy = Deploy::new(Text::clipped("image"), MilliCpu(0), Bytes(0), Millis(100));
@@ -326,7 +326,7 @@ mod tests {
 
     #[test]
     fn an_external_network_is_internal_as_its_project_says_and_stays_so_without_that() {
-        let mut mesh = Mesh::founded_at(4);
+        let mut mesh = Mesh::new();
         let empty = &mesh.state.clone();
         let [closed, open] = [true, false].map(|it| on(empty, None, "db", json!({ "back": { "internal": it } })));
         let earlier = on(empty, None, "app", json!({ "back": {} }));
@@ -340,7 +340,7 @@ mod tests {
 
     #[test]
     fn a_guest_cannot_make_its_operators_network_internal() {
-        let mut mesh = Mesh::founded_at(4);
+        let mut mesh = Mesh::new();
         let instance = add_service(&mut mesh, &Default::default());
         let state = &mesh.state;
         let [author, host] = [(0, 20), (1, 21)].map(|(n, key)| homed(state, n, Some(key), None).get::<Home>().unwrap());
@@ -353,7 +353,7 @@ mod tests {
 
     #[test]
     fn the_links_of_a_project_are_bounded() {
-        let state = &Mesh::founded_at(4).state;
+        let state = &Mesh::new().state;
         let kinds = [json!({}), json!({ "back": {} })].map(|networks| on(state, None, "shop", networks));
         let all = of(state, kinds.into_iter().cycle().take(2 * 128));
         let links = all.values().flat_map(|its| &its.networks).filter(|(its, _)| matches!(its, Network::Link(_)));

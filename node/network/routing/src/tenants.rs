@@ -211,7 +211,7 @@ mod tests {
 
     #[test]
     fn a_tenant_is_its_realm_and_name_and_a_note_counts_only_for_an_unregistered_address() {
-        let mut mesh = Mesh::founded_at(2);
+        let mut mesh = Mesh::new();
         for (n, by, tenant) in [(1, 0, Some("acme")), (2, 1, Some("acme")), (3, 0, None)] {
             mesh.say(by, Message::Register(register(n)).with_attributes(homed(&mesh.state, by, None, tenant)));
         }
@@ -224,7 +224,7 @@ mod tests {
 
     #[test]
     fn rules_between_operators_exist_from_before_the_second_ones_first_container_starts() {
-        let state = &Mesh::founded_at(3).state;
+        let state = &Mesh::new().state;
         let notes = [(1, 20, false), (2, 20, true), (3, 21, true)].map(|(n, operator, shared)| {
             note(state, register(n).address, &with_network(state, homed(state, n, Some(operator), None), shared))
         });

@@ -101,7 +101,7 @@ pub(super) mod tests {
 
     #[test]
     fn containers_reach_their_own_operators_and_on_the_shared_network_each_other() {
-        let state = &Mesh::founded_at(3).state;
+        let state = &Mesh::new().state;
         let old = |n, operator| homed(state, n, operator, None);
         let new = |n, operator, shared| with_network(state, old(n, operator), shared);
         let rekeyed = new(0, Some(20), false).with(&old(0, Some(21)).get::<Home>().unwrap());
@@ -126,7 +126,7 @@ pub(super) mod tests {
 
     #[test]
     fn an_instance_is_on_the_network_of_its_services_operator_and_never_on_its_hosts() {
-        let mut mesh = Mesh::founded_at(3);
+        let mut mesh = Mesh::new();
         let [author, host] = [(0, 20), (1, 21)].map(|(n, operator)| homed(&mesh.state, n, Some(operator), None));
         let without = mesh.state.clone();
         let instance = add_service(&mut mesh, &Constraints::default());
@@ -138,7 +138,7 @@ pub(super) mod tests {
 
     #[test]
     fn an_instance_from_a_site_that_its_service_excludes_is_not_on_that_services_network() {
-        let mut mesh = Mesh::founded_at(3);
+        let mut mesh = Mesh::new();
         let instance = add_service(&mut mesh, &Constraints { sites: List::first([site(1)]), ..Constraints::default() });
         let state = &mesh.state;
         let author = zone(state, &homed(state, 0, Some(20), None));

@@ -195,7 +195,7 @@ mod tests {
     #[test]
     fn a_port_that_another_operators_container_claims_does_not_block_an_entry_port() {
         for (operator, is_refused) in [(20, true), (21, false)] {
-            let mut mesh = Mesh::founded_at(4);
+            let mut mesh = Mesh::new();
             let [own, other] = [20, operator].map(|n| {
                 let mandate = Signed::sign(&mesh.state.mesh(), &key(n), Mandate { site: site(0), commands: true });
                 let home = Home { site: site(0), mandate: Some(mandate.unwrap().into_signed()), tenant: None };

@@ -1,7 +1,6 @@
 //! The site itself, its health, and its view of the other members.
 
 use godwit_protocol::record::membership::{Member, Role};
-use godwit_protocol::version::FIRST_RULES;
 use godwit_protocol::{Address, ContainerId, Hash, MeshId, Millis, OperatorId, SiteId, Time};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -33,7 +32,6 @@ pub struct StatusView {
     /// The mesh's name.
     pub mesh_name: String,
     /// The rules version in force.
-    #[serde(default = "first_rules")]
     pub rules: u16,
     /// Height of the last committed block.
     pub height: u64,
@@ -100,10 +98,6 @@ pub struct StatusView {
     /// The dashboard's address; null without `api_listen`.
     #[serde(default)]
     pub dashboard: Option<String>,
-}
-
-const fn first_rules() -> u16 {
-    FIRST_RULES
 }
 
 const fn first_height() -> u64 {

@@ -187,7 +187,7 @@ mod tests {
 
     #[test]
     fn a_container_without_a_home_is_no_namesake_of_a_tenants_or_an_operators() {
-        let mut mesh = Mesh::founded_at(4);
+        let mut mesh = Mesh::new();
         mesh.say(1, Message::Register(register(1)));
         let mandate = Signed::sign(&mesh.state.mesh(), &key(20), Mandate { site: site(0), commands: true }).unwrap();
         let plain = Home { site: site(0), mandate: None, tenant: None };

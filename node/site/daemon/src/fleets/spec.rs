@@ -189,6 +189,6 @@ mod tests {
         let mut spec = serde_json::json!({ "salt": Hash::ZERO, "deploy": deploy, "architecture": "x86_64" });
         assert_eq!(serde_json::from_str::<FleetSpec>(&spec.to_string()).unwrap().fleet, None);
         spec["fleet"] = serde_json::json!(OURS);
-        assert_eq!(owner(&Mesh::founded_at(4).state, &spec.to_string()), Some(OURS));
+        assert_eq!(owner(&Mesh::new().state, &spec.to_string()), Some(OURS));
     }
 }

@@ -13,7 +13,7 @@ use godwit_protocol::record::membership::Change;
 use godwit_protocol::record::quorum_recovery::Consent;
 use godwit_protocol::record::trust::{Declaration, TrustChange};
 use godwit_protocol::seats::Seating;
-use godwit_protocol::version::SEAT_RULES;
+use godwit_protocol::version::NEWEST_RULES;
 use godwit_protocol::{Address, Message};
 
 use super::*;
@@ -31,7 +31,7 @@ fn declare(mesh: &mut Mesh, n: u8) {
 }
 
 fn enrolled() -> Mesh {
-    let mut mesh = Mesh::founded_at(SEAT_RULES);
+    let mut mesh = Mesh::founded_at(NEWEST_RULES);
     declare(&mut mesh, 0);
     let address = Address([10, 77, 9, 1].into());
     let change = ClientChange::Enroll { client: client(), name: Text::clipped("bus"), address };
@@ -41,7 +41,7 @@ fn enrolled() -> Mesh {
 }
 
 fn genesis(mesh: &Mesh) -> VersionedGenesis {
-    VersionedGenesis { rules: SEAT_RULES, body: mesh.genesis.clone() }
+    VersionedGenesis { rules: NEWEST_RULES, body: mesh.genesis.clone() }
 }
 
 fn response(state: &State, proof: Proof) -> Vec<u8> {

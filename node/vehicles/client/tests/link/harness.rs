@@ -62,11 +62,7 @@ pub fn change(change: ClientChange) -> Message {
 
 /// A ledger with two vehicles and two containers.
 pub fn ledger() -> Mesh {
-    ledger_at(2)
-}
-
-pub fn ledger_at(rules: u16) -> Mesh {
-    let mut mesh = Mesh::founded_at(rules);
+    let mut mesh = Mesh::new();
     mesh.say(0, Message::Register(register(1)));
     mesh.say(0, Message::Register(Register { clients: List::default(), ..register(2) }));
     for (client, address) in [(id(0), Address(VEHICLE)), (id(1), Address(OTHER_VEHICLE))] {

@@ -7,13 +7,12 @@ use godwit_ledger::light::validator_chain::ValidatorChain;
 use godwit_ledger::recover;
 use godwit_ledger::testing::{key, site};
 use godwit_protocol::bounded::List;
-use godwit_protocol::version::SEAT_RULES;
 
-use crate::harness::{Sites, enter, ledger_at, soon};
+use crate::harness::{Sites, enter, ledger, soon};
 
 #[tokio::test]
 async fn a_running_client_waits_at_a_recovery_until_its_hash_is_accepted() {
-    let (sites, dir) = (Sites::with(ledger_at(SEAT_RULES)).await, tempfile::tempdir().unwrap());
+    let (sites, dir) = (Sites::with(ledger()).await, tempfile::tempdir().unwrap());
     let mut client = sites.client(dir.path(), true);
     enter(&mut client, 1).await;
 
