@@ -99,21 +99,24 @@ impl std::error::Error for Obstacle {}
 /// The obstacles in a running container. A deleted file may have up to `ghost_limit` bytes.
 #[must_use]
 pub fn obstacles(tree: &Tree, ghost_limit: u64) -> Vec<Obstacle> {
-    let (first, mut found) = (tree.pids().next().unwrap_or(0), Vec::new());
+    let (first, mut found, mut open_queues) = (tree.pids().next().unwrap_or(0), Vec::new(), Vec::new());
     for (pid, process) in tree.processes() {
         let nested =
             ["ipc", "net", "pid", "user", "uts"].into_iter().find(|kind| namespace(pid, first, kind) == "nested");
         let remedy = "turn off the program's own sandbox, or use --stateless";
         found
             .extend(nested.map(|kind| Obstacle::of(pid, format!("is in a nested {kind} namespace"), remedy).passing()));
-        found.extend(
-            descriptors::open_in(pid, process).filter_map(|descriptor| in_descriptor(&descriptor, ghost_limit)),
-        );
+        for descriptor in descriptors::open_in(pid, process) {
+            if let Some(obstacle) = in_descriptor(&descriptor, ghost_limit) {
+                found.push(obstacle);
+                open_queues.extend(queue_name(&descriptor).map(str::to_owned));
+            }
+        }
     }
     let has_own_queues = namespace(first, first, "ipc") != "host";
     for queue in fs::read_dir(format!("/proc/{first}/root/dev/mqueue")).into_iter().flatten().flatten() {
         let name = format!("/{}", queue.file_name().display());
-        if has_own_queues && !found.iter().any(|open| open.object.ends_with(&format!(" {name} open"))) {
+        if has_own_queues && !open_queues.contains(&name) {
             found.push(Obstacle::of_container(format!("has the POSIX message queue {name}"), QUEUES));
         }
     }
@@ -126,6 +129,12 @@ fn is_projected(path: &str) -> bool {
     let is_time =
         |name: &str| name.len() > 19 && name.bytes().all(|byte| byte.is_ascii_digit() || b"_.".contains(&byte));
     path.split('/').any(|name| name.strip_prefix("..").is_some_and(is_time))
+}
+
+/// The name of the POSIX message queue that a descriptor has open, if it has one.
+fn queue_name<'d>(descriptor: &'d Descriptor<'_>) -> Option<&'d str> {
+    let is_queue = u64::try_from(rustix::fs::statfs(descriptor.path()).ok()?.f_type) == Ok(MQUEUE);
+    is_queue.then(|| descriptor.target.trim_start_matches("/dev/mqueue"))
 }
 
 fn in_descriptor(descriptor: &Descriptor<'_>, ghost_limit: u64) -> Option<Obstacle> {
@@ -163,8 +172,7 @@ fn in_descriptor(descriptor: &Descriptor<'_>, ghost_limit: u64) -> Option<Obstac
         };
     }
     let file = descriptor.metadata().ok().filter(fs::Metadata::is_file)?;
-    if u64::try_from(rustix::fs::statfs(descriptor.path()).ok()?.f_type) == Ok(MQUEUE) {
-        let name = descriptor.target.trim_start_matches("/dev/mqueue");
+    if let Some(name) = queue_name(descriptor) {
         return Some(has(&format!("has the POSIX message queue {name} open"), QUEUES));
     }
     (file.nlink() == 0 && file.blocks() * 512 > ghost_limit && !descriptor.target.starts_with("/memfd:")).then(|| {
