@@ -2,13 +2,12 @@
 
 pub(crate) mod backups;
 pub(crate) mod jobs;
-mod keepers;
 
 use godwit_api::view::EndCause;
+use godwit_keeper::KeeperMetrics;
 use godwit_protocol::record::done::Spans;
 use godwit_protocol::site::Load;
 use godwit_protocol::{ContainerId, Event, Millis, OfferId, SiteId};
-pub(crate) use keepers::{KeeperMetrics, KeeperSeries};
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;

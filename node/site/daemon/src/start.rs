@@ -128,7 +128,13 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
     let mesh_clock = MeshClock::start(&net, shared_state.subscribe(), base_file);
     let (metrics, stopping) = (Metrics::default(), CancellationToken::new());
     let is_rebuilding = !ledger.replica().has_its_past();
-    let keepers = Keepers::new(metrics.keepers.clone(), stopping.clone(), &config.data_dir, is_rebuilding);
+    let keepers = Keepers::new(
+        metrics.keepers.clone(),
+        stopping.clone(),
+        &config.data_dir,
+        is_rebuilding,
+        crate::keeper::explain,
+    );
     let claims = Claims::new(runtime.clone());
     let disk_parts = |context: Weak<SiteContext>| DiskParts {
         me,

@@ -10,8 +10,8 @@ use std::path::{Path, PathBuf};
 use godwit_options::clock::now;
 
 use crate::ErrorKind;
-use godwit_copy::lineage;
 use crate::tree_move::{delete_blocking, move_blocking, rename_synced, sync_name};
+use godwit_copy::lineage;
 use godwit_copy::scratch;
 
 /// A volume that outlives its container.

@@ -30,7 +30,9 @@ impl Commands {
         // Each run has its own pause.
         let keeper =
             keeper.woken_by(entries).woken_by(changes(&self.context.ledger)).retrying(Retry::every(Duration::ZERO));
-        keeper.after_upgrade(&self.context.ledger).spawn(self, |this| Box::pin(this.commit_grown_log()));
+        keeper
+            .not_while(&self.context.ledger, crate::gate::is_shut)
+            .spawn(self, |this| Box::pin(this.commit_grown_log()));
     }
 
     /// Appends a head one interval after the log has grown. An export meanwhile has the next turn.

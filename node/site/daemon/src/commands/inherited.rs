@@ -22,7 +22,8 @@ impl Commands {
         }
         let keeper =
             self.context.keepers.define("inherited", "keep the containers from before the upgrade to their operator");
-        let keeper = keeper.after_upgrade(&self.context.ledger).woken_by(changes(&self.context.ledger));
+        let keeper =
+            keeper.not_while(&self.context.ledger, crate::gate::is_shut).woken_by(changes(&self.context.ledger));
         keeper.spawn((self, left), |(this, left)| Box::pin(this.constrain_all(left)));
     }
 

@@ -66,7 +66,7 @@ impl Commands {
             self.context
                 .keepers
                 .define(name, purpose)
-                .after_upgrade(&self.context.ledger)
+                .not_while(&self.context.ledger, crate::gate::is_shut)
                 .woken_by(changes(&self.context.ledger))
         };
         let keeper = define("fleets", "derive this site's duties for fleets").paced(PAUSE.0);

@@ -57,7 +57,7 @@ pub(crate) fn keep_ids(context: &Arc<SiteContext>) {
         Ids { context: Arc::clone(context), segments: Vec::new(), called: None, witnesses: BTreeSet::new(), confirmed };
     let keeper = context.keepers.define("lans", "find this site's LANs");
     keeper
-        .after_upgrade(&context.ledger)
+        .not_while(&context.ledger, crate::gate::is_shut)
         .woken_by(changes(&context.ledger))
         .paced(PACE)
         .spawn(ids, |this| Box::pin(this.run()));

@@ -293,7 +293,9 @@ impl Snapshot {
             .into_iter()
             .chain(pending)
             .chain(uncopied)
-            .chain(parts.context.keepers.failing())
+            .chain(
+                parts.context.keepers.failing().into_iter().map(|it| Problem { problem: it.error, remedy: it.remedy }),
+            )
             .chain(godwit_config::storage::damage::notes(&parts.context.config.data_dir))
             .chain(godwit_containers::systemd::watchdog::is_missing().then(|| Problem {
                 problem: "this site's unit allows no watchdog, so systemd does not restart it if it hangs".to_owned(),

@@ -293,7 +293,7 @@ impl Services {
     pub(super) fn remove_idle(self: Arc<Self>) {
         let keeper = self.context.keepers.define("services", "remove the idle containers of services");
         keeper
-            .after_upgrade(&self.context.ledger)
+            .not_while(&self.context.ledger, crate::gate::is_shut)
             .woken_by(changes(&self.context.ledger))
             .paced(IDLE_CHECK)
             .spawn(self, |this| Box::pin(this.check_idleness()));

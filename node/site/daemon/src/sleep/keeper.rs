@@ -81,8 +81,11 @@ impl Lifecycle {
             .retrying(Retry::every(TICK))
             .spawn(state, |(this, gateway, memory)| Box::pin(this.wake_wanted(gateway, memory)));
 
-        let keeper =
-            self.context.keepers.define("idleness", "put idle containers to sleep").after_upgrade(&self.context.ledger);
+        let keeper = self
+            .context
+            .keepers
+            .define("idleness", "put idle containers to sleep")
+            .not_while(&self.context.ledger, crate::gate::is_shut);
         let state = (self.clone(), gateway.clone(), Memory::new(keeper.tasks()), Arc::new(Semaphore::new(1)));
         keeper
             .woken_by(changes(&self.context.ledger))

@@ -62,7 +62,7 @@ impl Volumes {
     pub(super) fn keep_draining(self: Arc<Self>) {
         let keeper = self.context.keepers.define("volume-drain", "move the kept volumes away");
         keeper
-            .after_upgrade(&self.context.ledger)
+            .not_while(&self.context.ledger, crate::gate::is_shut)
             .woken_by(notifications(&self.drain.requested))
             .spawn(self, |this| Box::pin(this.drain_next()));
     }

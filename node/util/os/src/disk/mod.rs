@@ -18,4 +18,3 @@ pub use walk::{each_file, remove_tree};
 
 /// The extended attribute of a volume's root that holds its lineage. A file system that cannot store it still takes the volume.
 pub const LINEAGE: &str = "trusted.godwit.lineage";
-

@@ -1,6 +1,5 @@
 //! The back-off and the reports take their time as an argument. The loop's tests use pauses of a moment or of a day.
 
-use godwit_api::error::Kind;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::*;
@@ -8,19 +7,23 @@ use super::*;
 const MOMENT: Duration = Duration::from_millis(1);
 const DAY: Duration = Duration::from_secs(86_400);
 
-fn keepers() -> Keepers {
-    Keepers::new(KeeperMetrics::default(), CancellationToken::new(), Path::new("/nonexistent"), false)
+type Outcome = Result<Next, Failure>;
+
+fn keepers() -> Keepers<Failure> {
+    Keepers::new(KeeperMetrics::default(), CancellationToken::new(), Path::new("/nonexistent"), false, |failure| {
+        failure
+    })
 }
 
 fn failure() -> Outcome {
-    Err(ApiProblem::new(Kind::Failed, "the disk is full"))
+    Err(Failure { error: "the disk is full".to_owned(), remedy: None })
 }
 
 /// The runs of a keeper. Each lasts until the test sends its outcome.
 struct Runs(mpsc::UnboundedReceiver<oneshot::Sender<Outcome>>);
 
 impl Runs {
-    fn of(keeper: Keeper) -> Self {
+    fn of(keeper: Keeper<Failure>) -> Self {
         let (begun, runs) = mpsc::unbounded_channel();
         keeper.spawn(begun, |begun| {
             let (finish, outcome) = oneshot::channel::<Outcome>();
@@ -143,7 +146,7 @@ fn a_keeper_is_reported_after_several_failures_over_some_time_until_it_succeeds_
         assert_eq!(next, Next::After(Duration::from_secs(pause_s)), "at {at_s} s");
         assert_eq!(reported(), (usize::from(is_reported), i64::from(is_reported)), "at {at_s} s");
     }
-    assert_eq!(keepers.failing()[0].problem, "the keeper `test` keeps failing to work: the disk is full");
+    assert_eq!(keepers.failing()[0].error, "the keeper `test` keeps failing to work: the disk is full");
     drop(status);
     assert_eq!(reported(), (0, 0));
 }

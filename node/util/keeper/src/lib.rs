@@ -1,7 +1,7 @@
-//! The loop that runs the daemon's background work.
+//! The loop that runs a site's background work.
 //!
 //! A keeper is a function that compares what is wanted with what exists, acts, and says when it wants to run again. This
-//! module owns the waiting, the back-off, the metrics and the report in `godwit health`, as the runner of kube-rs does.
+//! crate owns the waiting, the back-off, the metrics and the report in `godwit health`, as the runner of kube-rs does.
 //!
 //! Invariant: the runs of a keeper never overlap, and an event during a run causes one more run.
 //! Invariant: a keeper that has returned [`Next::Idle`] has no timer until its next event.
@@ -9,6 +9,7 @@
 
 mod backoff;
 mod events;
+mod metrics;
 mod status;
 mod tasks;
 #[cfg(test)]
@@ -18,25 +19,21 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-pub(super) use backoff::{Backoffs, Retry};
-pub(super) use events::{changes, notifications};
+pub use backoff::{Backoffs, Retry};
+pub use events::{changes, notifications};
 use futures::future::{BoxFuture, ready};
 use futures::stream::{BoxStream, select_all};
 use futures::{FutureExt, Stream, StreamExt};
-use godwit_api::error::ApiProblem;
-use godwit_api::view::Problem;
-use godwit_ledger::state::State;
+pub use metrics::KeeperMetrics;
 use status::{Reports, Status};
-pub(super) use tasks::Tasks;
+pub use tasks::Tasks;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::metrics::KeeperMetrics;
-
 /// The time at which a keeper wants to run again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Next {
+pub enum Next {
     /// At its next event.
     Idle,
     /// After this pause, or at an earlier event.
@@ -50,15 +47,21 @@ impl Next {
     }
 }
 
-/// The result of one run. After an error the keeper runs again when its back-off ends, or at an earlier event.
-pub(super) type Outcome = Result<Next, ApiProblem>;
+/// A failure in words for an operator.
+#[derive(Clone, Debug)]
+pub struct Failure {
+    pub error: String,
+    pub remedy: Option<String>,
+}
 
-/// One run of a keeper, on the state that it keeps between runs.
-type Run<S> = for<'a> fn(&'a mut S) -> BoxFuture<'a, Outcome>;
+/// One run of a keeper, on the state that it keeps between runs. After an error the keeper runs again when its back-off ends, or
+/// at an earlier event.
+type Run<S, E> = for<'a> fn(&'a mut S) -> BoxFuture<'a, Result<Next, E>>;
 
-/// A site's keepers. Clones share their reports.
+/// A site's keepers, whose runs fail with an `E`. Clones share their reports.
 #[derive(Clone)]
-pub(super) struct Keepers {
+pub struct Keepers<E> {
+    explain: fn(E) -> Failure,
     metrics: KeeperMetrics,
     reports: Reports,
     stopping: CancellationToken,
@@ -66,10 +69,16 @@ pub(super) struct Keepers {
     panic_file: PathBuf,
 }
 
-impl Keepers {
-    pub fn new(metrics: KeeperMetrics, stopping: CancellationToken, data_dir: &Path, is_rebuilding: bool) -> Self {
+impl<E: Clone + Send + 'static> Keepers<E> {
+    pub fn new(
+        metrics: KeeperMetrics,
+        stopping: CancellationToken,
+        data_dir: &Path,
+        is_rebuilding: bool,
+        explain: fn(E) -> Failure,
+    ) -> Self {
         let (is_rebuilding, panic_file) = (watch::Sender::new(is_rebuilding), data_dir.join("panic-in"));
-        Self { metrics, reports: Reports::default(), stopping, is_rebuilding, panic_file }
+        Self { explain, metrics, reports: Reports::default(), stopping, is_rebuilding, panic_file }
     }
 
     /// Whether the site has lost its ledger, and has yet to fetch blocks that it may have had. The ledger's state is then one of
@@ -84,14 +93,14 @@ impl Keepers {
     }
 
     /// Defines a keeper. `name` labels its metrics, and `purpose` completes "the keeper keeps failing to".
-    pub fn define(&self, name: &'static str, purpose: impl Into<String>) -> Keeper {
+    pub fn define(&self, name: &'static str, purpose: impl Into<String>) -> Keeper<E> {
         Keeper {
             status: Status::new(name, purpose.into(), self.metrics.of(name), self.reports.clone()),
             site: self.clone(),
             events: Vec::new(),
             woken: Arc::default(),
             waits_for_rebuild: true,
-            waits_for_upgrade: None,
+            precondition: None,
             delay: None,
             pace: Duration::ZERO,
             retry: Retry::up_to(Duration::from_secs(60)),
@@ -99,7 +108,7 @@ impl Keepers {
     }
 
     /// A note for `godwit health` on each keeper that keeps failing.
-    pub fn failing(&self) -> Vec<Problem> {
+    pub fn failing(&self) -> Vec<Failure> {
         self.reports.all()
     }
 
@@ -114,19 +123,20 @@ impl Keepers {
 
 /// A keeper that has not been started yet.
 #[must_use]
-pub(super) struct Keeper {
-    site: Keepers,
+pub struct Keeper<E> {
+    site: Keepers<E>,
     status: Status,
     events: Vec<BoxStream<'static, ()>>,
     woken: Arc<Notify>,
     waits_for_rebuild: bool,
-    waits_for_upgrade: Option<watch::Receiver<State>>,
+    /// Completes when the first run may begin, with whether it may.
+    precondition: Option<BoxFuture<'static, bool>>,
     delay: Option<Duration>,
     pace: Duration,
     retry: Retry,
 }
 
-impl Keeper {
+impl<E: Clone + Send + 'static> Keeper<E> {
     /// Adds a source of events. All events between two runs count as one.
     pub fn woken_by(mut self, events: impl Stream<Item = ()> + Send + 'static) -> Self {
         self.events.push(events.boxed());
@@ -148,9 +158,13 @@ impl Keeper {
         Self { waits_for_rebuild: false, ..self }
     }
 
-    /// Holds the first run back while the [gate](crate::gate) is shut.
-    pub fn after_upgrade(self, ledger: &watch::Receiver<State>) -> Self {
-        Self { waits_for_upgrade: Some(ledger.clone()), ..self }
+    /// Holds the first run back while this holds for a value.
+    pub fn not_while<T: Send + Sync + 'static>(self, value: &watch::Receiver<T>, holds: fn(&T) -> bool) -> Self {
+        let mut value = value.clone();
+        Self {
+            precondition: Some(Box::pin(async move { value.wait_for(|value| !holds(value)).await.is_ok() })),
+            ..self
+        }
     }
 
     /// Replaces the default back-off, which grows from a second to a minute.
@@ -164,12 +178,12 @@ impl Keeper {
     }
 
     /// Runs the keeper in a task of its own until the site stops.
-    pub fn spawn<S: Send + 'static>(self, state: S, run: Run<S>) {
+    pub fn spawn<S: Send + 'static>(self, state: S, run: Run<S, E>) {
         tokio::spawn(self.attached(state, run));
     }
 
     /// Runs the keeper until the site stops, or the returned future is dropped.
-    pub fn attached<S: Send + 'static>(mut self, state: S, run: Run<S>) -> BoxFuture<'static, ()> {
+    pub fn attached<S: Send + 'static>(mut self, state: S, run: Run<S, E>) -> BoxFuture<'static, ()> {
         let (woken, stopping) = (Arc::clone(&self.woken), self.site.stopping.clone());
         // The sources are polled during a run too, because one may be queued for a lock that the run needs.
         let listening = select_all(std::mem::take(&mut self.events)).for_each(move |()| {
@@ -180,13 +194,13 @@ impl Keeper {
         Box::pin(stopping.run_until_cancelled_owned(both).map(drop))
     }
 
-    async fn repeat<S>(self, mut state: S, run: Run<S>) {
-        let Self { site, mut status, woken, waits_for_rebuild, waits_for_upgrade, delay, pace, retry, .. } = self;
+    async fn repeat<S>(self, mut state: S, run: Run<S, E>) {
+        let Self { site, mut status, woken, waits_for_rebuild, precondition, delay, pace, retry, .. } = self;
         if waits_for_rebuild {
             drop(site.is_rebuilding.subscribe().wait_for(|is_rebuilding| !is_rebuilding).await);
         }
-        if let Some(mut ledger) = waits_for_upgrade
-            && ledger.wait_for(|state| !crate::gate::is_shut(state)).await.is_err()
+        if let Some(precondition) = precondition
+            && !precondition.await
         {
             return;
         }
@@ -195,7 +209,7 @@ impl Keeper {
             sleep(delay).await;
         }
         loop {
-            let outcome = run(&mut state).await;
+            let outcome = run(&mut state).await.map_err(site.explain);
             let ended = Instant::now();
             let (next, name) = (status.account(outcome, retry, ended.into_std()), status.name);
             let event = async {

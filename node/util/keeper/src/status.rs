@@ -3,12 +3,10 @@
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use godwit_api::error::ApiProblem;
-use godwit_api::view::Problem;
 use parking_lot::Mutex;
 use tracing::{debug, info, warn};
 
-use super::{Next, Outcome, Retry};
+use super::{Failure, Next, Retry};
 use crate::metrics::KeeperSeries;
 
 /// A keeper is reported once it has failed this often in a row, and for this long. Events can cause many runs in a moment.
@@ -16,17 +14,17 @@ const REPORTED_FROM: (u32, Duration) = (3, Duration::from_secs(15));
 
 /// The reports of the failing keepers. Each keeper owns its report, which therefore ends with the keeper.
 #[derive(Clone, Default)]
-pub(super) struct Reports(Arc<Mutex<Vec<Weak<Problem>>>>);
+pub(super) struct Reports(Arc<Mutex<Vec<Weak<Failure>>>>);
 
 impl Reports {
-    pub fn all(&self) -> Vec<Problem> {
+    pub fn all(&self) -> Vec<Failure> {
         let mut all: Vec<_> = self.0.lock().iter().filter_map(Weak::upgrade).map(Arc::unwrap_or_clone).collect();
-        all.sort_by(|one, other| one.problem.cmp(&other.problem));
+        all.sort_by(|one, other| one.error.cmp(&other.error));
         all
     }
 
     /// Lists a report in place of the one in `slot`.
-    fn replace(&self, slot: &mut Option<Arc<Problem>>, report: Problem) {
+    fn replace(&self, slot: &mut Option<Arc<Failure>>, report: Failure) {
         let mut all = self.0.lock();
         all.push(Arc::downgrade(slot.insert(Arc::new(report))));
         all.retain(|report| report.strong_count() > 0);
@@ -40,7 +38,7 @@ pub(super) struct Status {
     purpose: String,
     /// The number of failures since the last success, and the time of the first.
     failures: Option<(u32, Instant)>,
-    report: Option<Arc<Problem>>,
+    report: Option<Arc<Failure>>,
     reports: Reports,
 }
 
@@ -50,7 +48,7 @@ impl Status {
     }
 
     /// Records a run that has ended at `now`, and returns the time of the next.
-    pub fn account(&mut self, outcome: Outcome, retry: Retry, now: Instant) -> Next {
+    pub fn account(&mut self, outcome: Result<Next, Failure>, retry: Retry, now: Instant) -> Next {
         let next = match outcome {
             Ok(next) => {
                 if self.clear() {
@@ -66,7 +64,7 @@ impl Status {
     }
 
     /// Returns the number of failures in a row.
-    fn fail(&mut self, ApiProblem { error, remedy, .. }: ApiProblem, now: Instant) -> u32 {
+    fn fail(&mut self, Failure { error, remedy }: Failure, now: Instant) -> u32 {
         let (count, since) = self.failures.map_or((1, now), |(count, since)| (count.saturating_add(1), since));
         self.failures = Some((count, since));
         debug!(keeper = self.name, count, %error, "cannot {} yet", self.purpose);
@@ -77,7 +75,7 @@ impl Status {
                 self.series.failing.inc();
             }
             let remedy = remedy.or_else(|| Some("correct the cause; the site keeps trying".to_owned()));
-            self.reports.replace(&mut self.report, Problem { problem, remedy });
+            self.reports.replace(&mut self.report, Failure { error: problem, remedy });
         }
         count
     }

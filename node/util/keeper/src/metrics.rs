@@ -1,4 +1,4 @@
-//! The metrics of the daemon's keepers.
+//! The metrics of the keepers.
 
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
@@ -13,21 +13,21 @@ struct Labels {
 
 /// Clones share their values.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct KeeperMetrics {
+pub struct KeeperMetrics {
     runs: Family<Labels, Counter>,
     timers: Family<Labels, Counter>,
     failing: Family<Labels, Gauge>,
 }
 
 /// The series that all keepers of one name share.
-pub(crate) struct KeeperSeries {
+pub struct KeeperSeries {
     pub runs: Counter,
     pub timers: Counter,
     pub failing: Gauge,
 }
 
 impl KeeperMetrics {
-    pub(super) fn register(&self, registry: &mut Registry) {
+    pub fn register(&self, registry: &mut Registry) {
         registry.register("keeper_runs", "Runs of each keeper, which is a background task", self.runs.clone());
         let help = "Timers that each keeper has set to poll or to retry; constant while the keeper is idle";
         registry.register("keeper_timers", help, self.timers.clone());
