@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use godwit_containers::network::PacketSink;
+use godwit_dataplane::PacketSink;
 use godwit_ledger::state::{Auction, Phase, State};
 use godwit_net::Endpoint;
 use godwit_protocol::{Address, ContainerId, OfferId, SiteId};

@@ -8,8 +8,8 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use futures::FutureExt;
-use godwit_containers::network::probe::RouteProbes;
 use godwit_containers::{NextHop, Range};
+use godwit_dataplane::probe::RouteProbes;
 use godwit_protocol::SiteId;
 use tokio_util::task::AbortOnDropHandle;
 

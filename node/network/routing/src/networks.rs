@@ -8,8 +8,8 @@ use std::net::Ipv4Addr;
 use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::view::{Deploy, Transport};
 use godwit_containers::Protocol;
-use godwit_containers::network::internal::ServedPorts;
-use godwit_containers::network::zone::{Network, Networks, OperatorNetwork};
+use godwit_dataplane::internal::ServedPorts;
+use godwit_dataplane::zone::{Network, Networks, OperatorNetwork};
 use godwit_ledger::state::State;
 use godwit_options::{DEFAULT_NETWORK, project_network};
 use godwit_protocol::Hash;
@@ -259,7 +259,7 @@ fn internal_networks(all: &BTreeMap<Ipv4Addr, Recorded>) -> BTreeSet<Network> {
 
 #[cfg(test)]
 mod tests {
-    use godwit_containers::network::zone::Reach;
+    use godwit_dataplane::zone::Reach;
     use godwit_ledger::testing::{Mesh, register};
     use godwit_protocol::bounded::Text;
     use godwit_protocol::{Bytes, Message, MilliCpu, Millis};

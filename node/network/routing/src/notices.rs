@@ -8,8 +8,8 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use godwit_containers::Range;
-use godwit_containers::network::NOTICE_PORT;
-use godwit_containers::network::bridge_ports::BridgePorts;
+use godwit_dataplane::NOTICE_PORT;
+use godwit_dataplane::bridge_ports::BridgePorts;
 use godwit_ledger::state::State;
 use godwit_protocol::{Address, SiteId};
 use tokio::net::UdpSocket;

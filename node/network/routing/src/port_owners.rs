@@ -2,8 +2,8 @@
 
 use godwit_config::storage::markers::Markers;
 use godwit_containers::containers::{PortOwner, PortOwners};
-use godwit_containers::network::zone::Zone;
 use godwit_containers::{Port, Protocol};
+use godwit_dataplane::zone::Zone;
 use godwit_ledger::state::State;
 use godwit_protocol::{Address, ContainerId, SiteId};
 use tokio::sync::watch;

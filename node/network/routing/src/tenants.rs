@@ -11,10 +11,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use godwit_config::storage::markers::Markers;
-use godwit_containers::network::bridge_ports::BridgePorts;
-use godwit_containers::network::isolation::{Isolation, Tenancy};
-use godwit_containers::network::zone::{Reach, Zone};
 use godwit_containers::{ErrorKind, Range};
+use godwit_dataplane::bridge_ports::BridgePorts;
+use godwit_dataplane::isolation::{Isolation, Tenancy};
+use godwit_dataplane::zone::{Reach, Zone};
 use godwit_ledger::state::State;
 use godwit_protocol::Address;
 use godwit_protocol::attributes::Attributes;

@@ -1,6 +1,6 @@
 //! Derives a container's name scope and [`Zone`] from its attributes. Nothing is cached, so both follow a change of its home.
 
-use godwit_containers::network::zone::{OperatorNetwork, Zone};
+use godwit_dataplane::zone::{OperatorNetwork, Zone};
 use godwit_ledger::state::State;
 use godwit_protocol::Hash;
 use godwit_protocol::attributes::Attributes;
@@ -54,7 +54,7 @@ fn service_scope(state: &State, attributes: &Attributes) -> Hash {
 
 #[cfg(test)]
 pub(super) mod tests {
-    use godwit_containers::network::zone::Reach;
+    use godwit_dataplane::zone::Reach;
     use godwit_ledger::testing::{Mesh, key, site};
     use godwit_protocol::bounded::{List, Text};
     use godwit_protocol::container::Kind;

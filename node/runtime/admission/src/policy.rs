@@ -10,13 +10,13 @@ use std::net::Ipv4Addr;
 use std::ops::RangeInclusive;
 use std::str::FromStr;
 
-use godwit_options::{HostFields, HostNamespace, Refusal, RunOptions, capability_bits, capability_names, sysctl};
+use godwit_options::engine::full_name;
+use godwit_options::{
+    AddressRange, HostFields, HostNamespace, Refusal, RunOptions, capability_bits, capability_names, sysctl,
+};
 use godwit_protocol::device::DeviceNeeds;
 use godwit_protocol::{Bytes, MilliCpu, SiteId};
 use serde::{Deserialize, Serialize};
-
-use godwit_options::AddressRange;
-use godwit_options::engine::full_name;
 
 /// The highest limits that allow neither real-time scheduling nor a negative nice value.
 const UNPRIORITISED: [(&str, u64); 2] = [("nice", 20), ("rtprio", 0)];

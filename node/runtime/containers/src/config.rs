@@ -2,6 +2,8 @@
 
 use std::path::PathBuf;
 
+use godwit_dataplane::Range;
+use godwit_dataplane::tunnel::Tunnel;
 pub use godwit_options::engine::{EngineKind, KubernetesSettings};
 use godwit_protocol::bounded::Text;
 use godwit_protocol::device::{Build, DeviceKind, DeviceNeeds};
@@ -11,8 +13,6 @@ use serde::{Deserialize, Serialize};
 use super::ErrorKind;
 use super::admission::SiteLimits;
 use super::disk::read_json;
-use super::network::Range;
-use super::network::tunnel::Tunnel;
 use super::spec::{Deploy, INIT, Port};
 
 /// The directory of the [`WithheldPorts`], in the state directory.

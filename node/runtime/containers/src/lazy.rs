@@ -9,6 +9,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use godwit_dataplane::entry::EntryRules;
+use godwit_dataplane::{PacketSink, host_firewall};
 use godwit_kube::lifecycle::Handler;
 use godwit_oci::fence::Deadline;
 use godwit_protocol::capacity::Platform;
@@ -39,8 +41,6 @@ use super::exec::{ExecSession, ExecSpec};
 use super::image::book::ImageBook;
 use super::migration::saved::{Saved, Saver, Unpacked};
 use super::migration::warm::WarmStore;
-use super::network::entry::EntryRules;
-use super::network::{PacketSink, host_firewall};
 use super::traits::{
     ContainerDetails, ExitDetails, GroupStep, ImageOps, LifecycleOps, MemberPaths, MigrationOps, NetworkOps,
     ProtectionOps, StateOps,

@@ -55,7 +55,6 @@ mod types;
 
 pub use doctor::Check;
 pub use error::{Error, ErrorKind};
-pub use godwit_dataplane as network;
 pub use godwit_dataplane::{NextHop, Range};
 pub use spec::{BadSpec, Deploy, Port, Protocol, Spec, is_volume};
 pub use types::{

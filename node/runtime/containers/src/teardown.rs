@@ -1,12 +1,12 @@
 //! Stops a site's containers, and undoes what the site has set up in the kernel. No data is deleted.
 
 use futures::future::join_all;
+use godwit_dataplane::{BRIDGE, host_firewall, iptables, netlink, nft};
 
 use super::config::EngineKind;
 use super::containers::SleepOps;
 use super::engine::runc::{apparmor, conmon};
 use super::lazy::LazyRuntime;
-use super::network::{BRIDGE, host_firewall, iptables, netlink, nft};
 use super::traits::LifecycleOps;
 use super::{Error, ErrorKind, Range, State};
 
@@ -26,7 +26,7 @@ pub async fn stop_containers(runtime: &LazyRuntime) -> Result<usize, Error> {
 
 /// Removes the network and IPC namespaces of groups, the mounts of Pods, and the markers of LAN addresses.
 pub fn clear_namespaces(run: &std::path::Path) {
-    super::network::shared_namespace::SharedNamespace::all(run).for_each(|namespace| namespace.remove());
+    godwit_dataplane::shared_namespace::SharedNamespace::all(run).for_each(|namespace| namespace.remove());
     super::containers::group::SharedIpc::all(run).for_each(|ipc| ipc.remove());
     super::engine::kubernetes::clear_mounts(run);
     drop(godwit_os::disk::remove_tree(run.join(godwit_oci::lan::MARKERS)));

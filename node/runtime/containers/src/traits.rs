@@ -430,7 +430,7 @@ pub trait NetworkOps: Send + Sync + Debug {
     fn route(&self, address: Address, next_hop: NextHop) -> Answer<'_, ()>;
 
     /// Sends copies of the packets that are held for an address, until it has a next hop again.
-    fn send_ahead(&self, _address: Address, _sink: crate::network::PacketSink) -> Answer<'_, ()> {
+    fn send_ahead(&self, _address: Address, _sink: godwit_dataplane::PacketSink) -> Answer<'_, ()> {
         Box::pin(std::future::ready(Ok(())))
     }
 }

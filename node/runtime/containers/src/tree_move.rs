@@ -8,12 +8,12 @@ use std::io;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use godwit_copy::scratch;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 
 use super::ErrorKind;
 use super::blocking::on_thread;
 use super::disk::{free_bytes, sync, tree_size};
-use godwit_copy::scratch;
 
 /// Moves a tree to a path that is free or an empty directory. Between mounts it is copied with all attributes.
 pub async fn move_tree(from: &Path, to: &Path) -> Result<(), ErrorKind> {

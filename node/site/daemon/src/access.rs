@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use godwit_access::gateway::{self, Gateway, Listener, Refusal};
 use godwit_api::view::ContainerState;
-use godwit_containers::network::tunnel::Tunnel;
+use godwit_dataplane::tunnel::Tunnel;
 use godwit_ledger::block::Certificate;
 use godwit_ledger::state::{Container, State};
 use godwit_net::Endpoint;

@@ -14,8 +14,8 @@ use godwit_config::storage::genesis;
 use godwit_config::storage::layout::RESTARTED;
 use godwit_config::storage::machine::{self, Board, Hold};
 use godwit_containers::lazy::LazyRuntime;
-use godwit_containers::network::tunnel::Tunnel;
 use godwit_containers::teardown;
+use godwit_dataplane::tunnel::Tunnel;
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
 

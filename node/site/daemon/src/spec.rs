@@ -5,7 +5,7 @@
 //! Invariant: no pattern or literal here has a `..`, so a new field of any form does not compile until both directions handle it.
 
 use godwit_api::view::{ConstraintsView, Deploy, OnSiteLoss, Port, Transport};
-use godwit_containers::network::zone::OperatorNetwork;
+use godwit_dataplane::zone::OperatorNetwork;
 use godwit_ledger::state::State;
 use godwit_protocol::application::Naming;
 use godwit_protocol::bounded::{List, Text};

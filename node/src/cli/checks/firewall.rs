@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
 
 use godwit_config::Config;
-use godwit_containers::network::host_firewall::{firewalld, listing};
+use godwit_dataplane::host_firewall::{firewalld, listing};
 use libp2p::Multiaddr;
 use libp2p::multiaddr::Protocol;
 

@@ -11,8 +11,8 @@ use godwit_containers::config::EngineKind;
 use godwit_containers::engine::docker::daemon_config;
 use godwit_containers::engine::kubernetes::containerd::{Changed, Containerd};
 use godwit_containers::lazy::LazyRuntime;
-use godwit_containers::network::tunnel::Tunnel;
-use godwit_containers::{network, teardown};
+use godwit_containers::teardown;
+use godwit_dataplane::tunnel::Tunnel;
 use godwit_project::terminal::error::CliError;
 use godwit_project::terminal::output::Out;
 use serde_json::json;
@@ -54,7 +54,7 @@ pub fn completions(args: &CompletionsArgs, mut command: clap::Command, out: Out)
 
 /// `godwit enable-forwarding`.
 pub fn enable_forwarding() -> Result<(), CliError> {
-    network::enable_forwarding().map_err(failed("enable IP forwarding"))
+    godwit_dataplane::enable_forwarding().map_err(failed("enable IP forwarding"))
 }
 
 /// The end of `godwit teardown --help`.

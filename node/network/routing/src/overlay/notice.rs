@@ -8,7 +8,7 @@ use std::net::{IpAddr, SocketAddrV4};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use godwit_containers::network::outbound::{self, FLOWS_MAX, Flow, Lease, RENEWAL};
+use godwit_dataplane::outbound::{self, FLOWS_MAX, Flow, Lease, RENEWAL};
 use godwit_net::Endpoint;
 use godwit_protocol::SiteId;
 use tokio::task::spawn_blocking;

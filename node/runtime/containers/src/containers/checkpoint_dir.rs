@@ -23,6 +23,7 @@ use std::path::{Path, PathBuf};
 use godwit_checkpoint::inventory::Carried;
 use godwit_checkpoint::pages::{MemoryStore, ServiceError, Store, prefetch, shared};
 use godwit_checkpoint::precopy;
+use godwit_dataplane::outbound::Lease;
 use godwit_protocol::ContainerId;
 use serde::{Deserialize, Serialize};
 
@@ -32,7 +33,6 @@ use crate::engine::Container;
 use crate::logs::Follower;
 use crate::logs::transfer::{self, Replay};
 use crate::migration::file_sync::{self, FinalSync, Incoming, Syncing};
-use crate::network::outbound::Lease;
 use crate::{ErrorKind, Frozen};
 
 /// CRIU's images.

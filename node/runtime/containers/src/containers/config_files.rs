@@ -9,6 +9,7 @@ use std::os::unix::fs::{DirBuilderExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 
 use data_encoding::BASE64;
+use godwit_copy::directories;
 use godwit_oci::remount::{Remount, VolumePart};
 use godwit_options::{RunOptions, VolumeMount, is_path_volume};
 use godwit_protocol::ContainerId;
@@ -19,7 +20,6 @@ use crate::admission::{Admitted, SiteLimits};
 use crate::config::Config;
 use crate::disk::{read_at_most, write_json_synced};
 use crate::{Deploy, ErrorKind};
-use godwit_copy::directories;
 
 /// The statically linked init programs of Docker's and Podman's packages.
 const INIT_PROGRAMS: [&str; 6] = [

@@ -6,6 +6,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
+use godwit_copy::FileRoot;
 use godwit_os::disk::{DiskUsage, Project, measure_deleted, measure_tree};
 use godwit_protocol::{ContainerId, ImageId};
 
@@ -13,7 +14,6 @@ use super::Containers;
 use crate::blocking::{QUICK, SLOW, on_thread, within};
 use crate::migration::process::Init;
 use crate::{Answer, ErrorKind, State};
-use godwit_copy::FileRoot;
 
 /// The operations behind disk limits and copies of files.
 pub trait DiskOps {

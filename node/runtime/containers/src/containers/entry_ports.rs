@@ -1,4 +1,4 @@
-//! Opens and closes this site's [entry ports](crate::network::entry).
+//! Opens and closes this site's [entry ports](godwit_dataplane::entry).
 //!
 //! Invariant: a port has its rule only after this process has reserved it, so it takes no clients from a program of the host or
 //! from another container.
@@ -7,6 +7,10 @@ use std::collections::{BTreeSet, HashMap};
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
+use godwit_dataplane::bridge_ports::enable_hairpin;
+use godwit_dataplane::entry::{EntryPort, EntryRules, TABLE, forget_stale_flows};
+use godwit_dataplane::reservation::PortReservation;
+use godwit_dataplane::upkeep::{Checked, Installed};
 use godwit_options::NetworkOptions;
 use godwit_protocol::Address;
 use parking_lot::{Mutex, MutexGuard};
@@ -15,10 +19,6 @@ use super::Containers;
 use crate::admission::PortRefusal;
 use crate::blocking::{QUICK, within};
 use crate::disk::{read_json, write_json_synced};
-use crate::network::bridge_ports::enable_hairpin;
-use crate::network::entry::{EntryPort, EntryRules, TABLE, forget_stale_flows};
-use crate::network::reservation::PortReservation;
-use crate::network::upkeep::{Checked, Installed};
 use crate::{Answer, Deploy, ErrorKind, ListedContainer, Port, Protocol};
 
 /// The file of the open ports, in the state directory. After a restart these come before any rival.
@@ -225,13 +225,13 @@ impl Containers {
 mod tests {
     use std::net::TcpListener;
 
+    use godwit_dataplane::nft;
     use godwit_protocol::ContainerId;
 
     use super::*;
     use crate::State;
     use crate::containers::ports::tests::apart;
     use crate::containers::testing::containers;
-    use crate::network::nft;
     use crate::spec::tests::spec;
 
     fn entry(container: u8, site: u16) -> EntryPort {

@@ -11,6 +11,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use godwit_dataplane::lan::{self, Occasion};
+use godwit_dataplane::shared_namespace::SharedNamespace;
 use godwit_oci::fence::{self, Deadline, MARKERS};
 use godwit_oci::member::{MemberStart, STARTS};
 use godwit_os::namespace::in_namespace;
@@ -23,8 +25,6 @@ use crate::blocking::on_thread;
 use crate::disk::{read_json, write_json};
 use crate::engine::{Container, Engine};
 use crate::migration::process::Init;
-use crate::network::lan::{self, Occasion};
-use crate::network::shared_namespace::SharedNamespace;
 use crate::{ErrorKind, State};
 
 const PAUSED: &str = "paused";

@@ -2,13 +2,13 @@
 
 use std::path::{Path, PathBuf};
 
+use godwit_copy::FileRoot;
 use godwit_options::is_path_volume;
 use godwit_protocol::ContainerId;
 
 use super::Containers;
 use crate::migration::process::Init;
 use crate::{ErrorKind, State};
-use godwit_copy::FileRoot;
 
 impl Containers {
     pub(super) async fn open_file_root(

@@ -10,6 +10,7 @@ use godwit_checkpoint::inventory::{
 };
 use godwit_checkpoint::pages::prefetch::MissingPages;
 use godwit_checkpoint::precopy;
+use godwit_dataplane::{mute, outbound, syn_hold};
 use godwit_oci::external::left_out;
 use godwit_oci::synced::SyncedTmpfs;
 use godwit_options::error::chain;
@@ -30,7 +31,6 @@ use crate::migration::file_sync::{FinalSync, tmpfs};
 use crate::migration::preflight::{self, GHOST_MAX};
 use crate::migration::process::Init;
 use crate::migration::rehearsal::Rehearsal;
-use crate::network::{mute, outbound, syn_hold};
 use crate::{Deploy, ErrorKind, Frozen, NextHop, Spec, State};
 
 /// How often a dump is tried that fails for a reason that may pass, and for how long the container runs in between.

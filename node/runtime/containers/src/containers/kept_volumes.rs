@@ -12,9 +12,10 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
+use godwit_copy::scratch;
+use godwit_copy::volume::aside_name;
 use godwit_oci::member::SHM;
-use godwit_options::volume::CONTENT;
-use godwit_options::volume::unnamed_volume;
+use godwit_options::volume::{CONTENT, unnamed_volume};
 use godwit_protocol::{ContainerId, Hash};
 use tokio::sync::Mutex;
 
@@ -24,8 +25,6 @@ use crate::blocking::on_thread;
 use crate::engine::Container;
 use crate::tree_move::{delete_tree, rename_synced, sync_name};
 use crate::{Deploy, ErrorKind, Spec, State};
-use godwit_copy::scratch;
-use godwit_copy::volume::aside_name;
 
 /// Held while a member with named volumes is removed. Two at once would each leave a shared volume to the other.
 static LEAVING: Mutex<()> = Mutex::const_new(());

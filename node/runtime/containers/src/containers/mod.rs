@@ -67,6 +67,7 @@ pub use freeze::SPACE as CHECKPOINT_SPACE;
 use godwit_checkpoint::criu::Criu;
 use godwit_checkpoint::inventory::Terms;
 use godwit_checkpoint::precopy;
+use godwit_dataplane::Routes;
 use godwit_os::deadline::scaled;
 use godwit_protocol::{Address, ContainerId, Millis};
 pub use kept_volumes::{
@@ -95,7 +96,6 @@ use super::migration::file_sync::{Incoming, Outgoing};
 use super::migration::process::Init;
 use super::migration::warm::WarmStore;
 use super::migration::work_dir::WorkDir;
-use super::network::Routes;
 use super::{Error, ErrorKind};
 
 /// The containers that an engine has.

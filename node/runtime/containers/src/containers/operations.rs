@@ -10,6 +10,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use godwit_checkpoint::criu::Tree;
+use godwit_dataplane::{NextHop, PacketSink};
 use godwit_oci::fence::Deadline;
 use godwit_protocol::container::Mode;
 use godwit_protocol::machine::{ProcessNeeds, SocketKinds};
@@ -23,7 +24,6 @@ use crate::exec::{ExecSession, ExecSpec};
 use crate::migration::process::{count_objects, socket_kinds};
 use crate::migration::restore::Completion;
 use crate::migration::saved::{Saved, Saver, Unpacked};
-use crate::network::{NextHop, PacketSink};
 use crate::traits::{
     ContainerDetails, ExitDetails, GroupStep, ImageOps, LifecycleOps, MemberPaths, MigrationOps, NetworkOps,
     ProtectionOps, StateOps,

@@ -19,6 +19,8 @@ use std::time::{Duration, Instant};
 
 use futures::FutureExt;
 use godwit_checkpoint::precopy;
+use godwit_dataplane::lan::Occasion;
+use godwit_dataplane::link_local;
 use godwit_oci::AWAITED;
 use godwit_oci::settings::Settings;
 use godwit_os::deadline::scaled;
@@ -36,8 +38,6 @@ use crate::migration::file_sync::Syncing;
 use crate::migration::file_sync::tmpfs::IncomingTmpfs;
 use crate::migration::restore::PendingRestore;
 use crate::migration::work_dir::WorkDir;
-use crate::network::lan::Occasion;
-use crate::network::link_local;
 use crate::{ErrorKind, State};
 
 /// An engine whose container's runtime has ended clears its network away: a second, on a busy machine many.

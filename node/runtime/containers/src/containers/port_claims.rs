@@ -6,13 +6,13 @@
 use std::fmt::Debug;
 use std::sync::Arc;
 
+use godwit_dataplane::zone::Zone;
 use godwit_protocol::{Address, ContainerId};
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
 use super::Containers;
 use crate::disk::{read_json, write_json_synced};
-use crate::network::zone::Zone;
 use crate::{Deploy, ErrorKind, ListedContainer, Port, Protocol};
 
 /// The file of the [`FormerPort`]s, in the state directory. Unlike the forwards it outlives a reboot.

@@ -12,6 +12,8 @@ use std::fs;
 use std::net::IpAddr;
 use std::path::Path;
 
+use godwit_dataplane::publish::{publish, unpublish};
+use godwit_dataplane::reservation::PortReservation;
 use godwit_options::{NetworkOptions, RunOptions};
 use godwit_protocol::ContainerId;
 use parking_lot::{Mutex, MutexGuard};
@@ -22,8 +24,6 @@ use super::entry_ports::EntryPorts;
 use super::port_claims::PortClaims;
 use crate::config::{WITHHELD, WithheldPorts};
 use crate::disk::{read_json, write_json_synced};
-use crate::network::publish::{publish, unpublish};
-use crate::network::reservation::PortReservation;
 use crate::{Deploy, ErrorKind, ListedContainer, Port};
 
 /// The ports that this process holds for containers.
@@ -218,11 +218,12 @@ impl Containers {
 pub(super) mod tests {
     use std::net::{Ipv4Addr, TcpListener};
 
+    use godwit_dataplane::nft;
+
     use super::*;
     use crate::State;
     use crate::config::EngineKind;
     use crate::containers::testing::containers;
-    use crate::network::nft;
     use crate::spec::tests::spec;
 
     #[test]

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use futures::future::join_all;
 use godwit_checkpoint::criu::{StaleConnections, Tree};
 use godwit_checkpoint::pages::Server;
+use godwit_dataplane::netlink;
 use godwit_protocol::container::Kind;
 use godwit_protocol::{Address, ContainerId};
 
@@ -23,7 +24,6 @@ use crate::engine::Container;
 use crate::migration::restore::Completion;
 use crate::migration::saved::{PageServer, Unpacked};
 use crate::migration::slept::await_due_timers;
-use crate::network::netlink;
 use crate::{Deploy, ErrorKind, State};
 
 /// The standard streams of a start that only mounts a container's layer.

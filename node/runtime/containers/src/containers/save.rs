@@ -20,6 +20,7 @@ use godwit_checkpoint::inventory::{
     Carried, Databases, InotifyQueues, Obstacle, Surroundings, device_obstacles, failures, shared_objects,
 };
 use godwit_checkpoint::saved::{FrozenMemory, MemorySaver};
+use godwit_dataplane::Routes;
 use godwit_layer::Moment;
 use godwit_options::clock::now;
 use godwit_options::error::chain;
@@ -50,7 +51,6 @@ use crate::migration::preflight;
 use crate::migration::process::Init;
 use crate::migration::saved::{GROUP, INFO, LastDump, Saved, SavedInfo, Saver, SaverState};
 use crate::migration::slept::SleepStart;
-use crate::network::Routes;
 use crate::{Deploy, ErrorKind, NextHop, Spec, State};
 
 /// CRIU's work directory, in a member's directory.

@@ -9,6 +9,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use godwit_copy::scratch;
 use godwit_protocol::ContainerId;
 
 use super::Containers;
@@ -18,7 +19,6 @@ use crate::disk::sync;
 use crate::migration::saved::Unpacked;
 use crate::tree_move::{delete_blocking, delete_tree, rename_synced};
 use crate::{ErrorKind, State};
-use godwit_copy::scratch;
 
 fn staged_dir(state: &Path, container: ContainerId) -> PathBuf {
     state.join("staged").join(container.to_string())

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use godwit_checkpoint::criu::packed;
 use godwit_checkpoint::pages;
+use godwit_dataplane::{Range, outbound};
 use godwit_options::error::chain;
 use godwit_protocol::container::Kind;
 use godwit_protocol::{Address, ContainerId, Millis};
@@ -25,7 +26,6 @@ use crate::logs::transfer::{self, LiveImport, Replay};
 use crate::migration::file_sync::tmpfs::IncomingTmpfs;
 use crate::migration::file_sync::{Incoming, follow_log};
 use crate::migration::work_dir::WorkDir;
-use crate::network::{Range, outbound};
 use crate::{Deploy, ErrorKind, Resumed, Spec, State};
 
 /// The exit code of a container that was removed while it ran: 128 + SIGKILL.

@@ -10,6 +10,8 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use futures::stream::BoxStream;
+use godwit_dataplane::tunnel::Tunnel;
+use godwit_dataplane::{Range, Routes};
 use godwit_protocol::{Bytes, ContainerId, ImageId, MeshId};
 use parking_lot::Mutex;
 
@@ -18,8 +20,6 @@ use crate::config::{Config, EngineKind};
 use crate::engine::{Container, Engine, Starting, UsageCounters};
 use crate::logs::output::Output;
 use crate::migration::warm::WarmStore;
-use crate::network::tunnel::Tunnel;
-use crate::network::{Range, Routes};
 use crate::spec::tests::spec;
 use crate::{ErrorKind, Layered, LogLine, Logs, Spec, State};
 

@@ -7,12 +7,11 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
+use godwit_copy::{lineage, scratch};
 use godwit_options::clock::now;
 
 use crate::ErrorKind;
 use crate::tree_move::{delete_blocking, move_blocking, rename_synced, sync_name};
-use godwit_copy::lineage;
-use godwit_copy::scratch;
 
 /// A volume that outlives its container.
 #[derive(Clone)]

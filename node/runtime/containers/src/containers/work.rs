@@ -4,12 +4,12 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use godwit_dataplane::{unanswered, watchers};
 use godwit_protocol::ContainerId;
 use procfs::process::Process;
 
 use super::Containers;
 use crate::blocking::{QUICK, on_thread, within};
-use crate::network::{unanswered, watchers};
 use crate::{Answer, ErrorKind};
 
 impl Containers {

@@ -1,11 +1,11 @@
 //! Checks for nftables tables of other programs that stop the mesh's packets, whatever the site's iptables rules accept.
 
+use godwit_dataplane::host_firewall::firewalld;
+use godwit_dataplane::{nft, tunnel};
 use nix::net::if_::if_nametoindex;
 use serde_json::Value;
 
 use super::Check;
-use crate::network::host_firewall::firewalld;
-use crate::network::{nft, tunnel};
 
 pub(super) async fn checks() -> impl Iterator<Item = Check> {
     [policies().await, other_tables().await].into_iter().flatten()

@@ -2,11 +2,11 @@
 
 use std::path::Path;
 
+use godwit_dataplane::setup::notrack_rules;
+use godwit_dataplane::{BRIDGE, conntrack, outgoing, packet_buffer, tunnel};
 use godwit_os::deadline::program::output_of;
 
 use super::{Check, DEADLINE};
-use crate::network::setup::notrack_rules;
-use crate::network::{BRIDGE, conntrack, outgoing, packet_buffer, tunnel};
 
 /// Below this the next container may not fit.
 const MIN_FREE: u64 = 2 << 30;

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use godwit_checkpoint::criu::{self, Tree};
 use godwit_checkpoint::inventory::{self, Databases, Obstacle, Terms};
+use godwit_dataplane::shared_namespace;
 use godwit_oci::IPC;
 use godwit_oci::external::ContainerView;
 use godwit_options::capability_names;
@@ -25,7 +26,6 @@ use procfs::process::Process;
 use super::foreign::ForeignProcesses;
 use super::process::{Init, socket_kinds};
 use crate::monitor::diag::{BUILD_MODULES, missing_diag};
-use crate::network::shared_namespace;
 use crate::{Deploy, ErrorKind};
 
 /// CRIU's ghost limit: deleted files that are still open are included in the images up to this size.
@@ -178,7 +178,7 @@ fn unshared_memory(init: Init) -> Result<Bytes, ErrorKind> {
 /// The target's engine makes a new network namespace, so interfaces, addresses, routes and firewall tables of the container's own
 /// would be lost.
 fn changed_network(init: Init, address: Ipv4Addr) -> Result<Option<Obstacle>, ErrorKind> {
-    let lan_address = crate::network::lan::address_of(address);
+    let lan_address = godwit_dataplane::lan::address_of(address);
     let look = move || {
         let is_own = |one: &nix::ifaddrs::InterfaceAddress| {
             let ip = one.address.as_ref().and_then(|address| address.as_sockaddr_in()).map(|address| address.ip());

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use godwit_containers::Range;
 use godwit_containers::config::{Config, EngineKind};
 use godwit_containers::lazy::LazyRuntime;
-use godwit_containers::network::tunnel::Tunnel;
+use godwit_dataplane::tunnel::Tunnel;
 use godwit_protocol::MeshId;
 
 use super::*;

@@ -19,7 +19,7 @@ use godwit_api::acting;
 use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::view::{DependentConnections, DrainDeadline, DrainReport};
 use godwit_config::storage::layout::DRAINED;
-use godwit_containers::network::{dependent, lan};
+use godwit_dataplane::{dependent, lan};
 use godwit_ledger::state::Auction;
 use godwit_options::clock::now;
 use godwit_protocol::site::{DrainSchedule, Input, OperatorCommand};

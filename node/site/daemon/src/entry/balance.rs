@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Instant;
 
-use godwit_containers::network::detour::{Detour, Detours};
-use godwit_containers::network::entry::{EntryPort, Pool};
 use godwit_daemon_routing::balancing::Round;
+use godwit_dataplane::detour::{Detour, Detours};
+use godwit_dataplane::entry::{EntryPort, Pool};
 use godwit_ledger::state::State;
 use godwit_protocol::{ContainerId, FleetId};
 use tracing::warn;

@@ -10,9 +10,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use godwit_api::view::Problem;
-use godwit_containers::network::is_neighbour;
-use godwit_containers::network::zone::OperatorNetwork;
 use godwit_daemon_routing::registry_index::RegistryIndex;
+use godwit_dataplane::is_neighbour;
+use godwit_dataplane::zone::OperatorNetwork;
 use godwit_dns::{Names, Server};
 use godwit_ledger::state::{Container, State};
 use godwit_protocol::ContainerId;

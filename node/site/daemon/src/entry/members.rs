@@ -3,7 +3,7 @@
 use std::net::Ipv4Addr;
 
 use godwit_api::view::{ContainerState, Health};
-use godwit_containers::network::detour::Detour;
+use godwit_dataplane::detour::Detour;
 use godwit_ledger::fleet::Fleet;
 use godwit_ledger::state::{Container, State};
 use godwit_protocol::container::Kind;

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use godwit_api::error::{ApiProblem, Kind};
-use godwit_containers::network::lan::Segment;
+use godwit_dataplane::lan::Segment;
 use godwit_ledger::state::State;
 use godwit_os::deadline::scaled;
 use godwit_protocol::SiteId;

@@ -7,7 +7,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use godwit_containers::network::lan::{Broadcasts, Segment};
+use godwit_dataplane::lan::{Broadcasts, Segment};
 use godwit_os::deadline::scaled;
 use godwit_protocol::bounded::Text;
 use godwit_protocol::{MeshId, Signable, Signed, SiteId, decode, encode};

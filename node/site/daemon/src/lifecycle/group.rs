@@ -2,8 +2,8 @@
 
 use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::view::{Deploy, OnSiteLoss};
-use godwit_containers::network::zone::OperatorNetwork;
 use godwit_containers::traits::LifecycleOps;
+use godwit_dataplane::zone::OperatorNetwork;
 use godwit_ledger::refusal::Refusal;
 use godwit_ledger::state::State;
 use godwit_options::is_name;

@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use futures::TryFutureExt;
+use godwit_dataplane::lan::Occasion;
+use godwit_dataplane::shared_namespace::SharedNamespace;
 use godwit_dataplane::veth::{plug, republish, unplug};
 use godwit_protocol::{Address, ContainerId};
 use tokio::sync::Mutex;
@@ -11,8 +13,6 @@ use tokio::sync::Mutex;
 use super::all;
 use super::members::MemberRecord;
 use crate::containers::Containers;
-use crate::network::lan::Occasion;
-use crate::network::shared_namespace::SharedNamespace;
 use crate::{Deploy, ErrorKind};
 
 /// Held while a namespace is made or removed: members start side by side.

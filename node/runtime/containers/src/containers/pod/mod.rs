@@ -10,6 +10,7 @@ mod store;
 use std::time::Duration;
 
 use futures::future::{OptionFuture, join_all};
+use godwit_dataplane::BRIDGE;
 use godwit_kube::Template;
 use godwit_kube::lifecycle::{ContainerLifecycle, Handler};
 use godwit_options::clock::now;
@@ -26,7 +27,6 @@ use super::Containers;
 use crate::blocking::{QUICK, SLOW, within};
 use crate::engine::Container;
 use crate::exec::{ExecSession, ExecSpec, head_of};
-use crate::network::BRIDGE;
 use crate::{Answer, ErrorKind, LogStream, Logs, State};
 
 /// The longest time by which a `preStop` hook delays a stateless move or `godwit stop`.

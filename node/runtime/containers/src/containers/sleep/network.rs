@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::net::Ipv4Addr;
 
+use godwit_dataplane::lan::Occasion;
+use godwit_dataplane::publish::{publish_at, unpublish};
+use godwit_dataplane::reservation::PortReservation;
 use godwit_protocol::{Address, ContainerId};
 
 use super::book::Sleep;
 use crate::containers::Containers;
-use crate::network::lan::Occasion;
-use crate::network::publish::{publish_at, unpublish};
-use crate::network::reservation::PortReservation;
 use crate::{Deploy, ErrorKind, NextHop, Port};
 
 /// The note that a container has a table of ports.

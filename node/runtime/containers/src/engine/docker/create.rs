@@ -11,6 +11,7 @@ use bollard::models::{
     RestartPolicyNameEnum,
 };
 use bollard::query_parameters::{CreateContainerOptionsBuilder, InspectNetworkOptions, ListContainersOptionsBuilder};
+use godwit_dataplane::{BRIDGE, iptables, ipv6, setup};
 use godwit_protocol::Address;
 use godwit_protocol::device::GPU;
 
@@ -19,7 +20,6 @@ use super::records::turn;
 use super::{DockerRuntime, LABEL_CONTAINER, LABEL_KEY, LABEL_MESH, LABEL_SPEC, stored_spec};
 use crate::blocking::on_thread;
 use crate::engine::{Container, Engine, without_mptcp};
-use crate::network::{self, BRIDGE, iptables, ipv6, setup};
 use crate::{Deploy, ErrorKind, Port, Range, Spec};
 
 /// The engine's name for the mesh's network.
@@ -53,7 +53,7 @@ impl DockerRuntime {
     /// The network is there, with the mesh's range, and the firewall lets it through.
     pub(super) async fn ensure_network(&self) -> Result<(), ErrorKind> {
         let (range, _turn) = (self.config.range, self.repairs.network.lock().await);
-        network::enable_forwarding()?;
+        godwit_dataplane::enable_forwarding()?;
         let mut found = self.find_network().await;
         // One that an earlier version has made, or an earlier mesh, is made again while no container knows it.
         let is_old = |found: &NetworkInspect| {
@@ -250,7 +250,7 @@ impl DockerRuntime {
                 ipv6_address: has_six.then(|| self.config.range.to_ipv6(deploy.address.0).to_string()),
                 ..EndpointIpamConfig::default()
             }),
-            mac_address: (self.api() >= MAC_PER_NETWORK).then(|| network::mac(deploy.address)),
+            mac_address: (self.api() >= MAC_PER_NETWORK).then(|| godwit_dataplane::mac(deploy.address)),
             ..EndpointSettings::default()
         };
         Ok(ContainerCreateBody {
@@ -345,10 +345,11 @@ fn set_limits(host: &mut HostConfig, deploy: &Deploy, pids: Option<u32>) {
 mod tests {
     use std::path::Path;
 
+    use godwit_dataplane::testing::RANGE;
+
     use super::*;
     use crate::engine::docker::testing::engine;
     use crate::spec::tests::spec;
-    use godwit_dataplane::testing::RANGE;
 
     #[tokio::test]
     async fn servers_in_a_container_listen_with_what_criu_can_capture() {

@@ -52,6 +52,7 @@ pub use create::RUNTIME;
 pub(crate) use create::{GATEWAY_MODE, NETWORK, routes_directly};
 pub use exposure::Exposure;
 use futures::stream::BoxStream;
+use godwit_dataplane::bridge_ports;
 use godwit_options::HealthCheck;
 use godwit_os::deadline::scaled;
 use godwit_protocol::{Bytes, ContainerId, ImageId};
@@ -68,7 +69,6 @@ use crate::config::Config;
 use crate::logs::output::Output;
 use crate::logs::{Logged, flush};
 use crate::migration::work_dir::WorkDir;
-use crate::network::bridge_ports;
 use crate::{ErrorKind, Layered, LogLine, Logs, NamedImage, Spec};
 
 /// The mesh that a container belongs to.
@@ -339,7 +339,7 @@ impl Engine for DockerRuntime {
     async fn connect(&self, found: &Container, holder: u32) -> Result<(), ErrorKind> {
         // The engine has made it.
         self.redirect_embedded_dns(found, holder).await;
-        Ok(crate::network::lan::assign(self.config.range, &found.spec()?.deploy.options.network, holder).await?)
+        Ok(godwit_dataplane::lan::assign(self.config.range, &found.spec()?.deploy.options.network, holder).await?)
     }
 
     fn replay_to(&self, found: &Container, output: [File; 2]) -> Result<Output, ErrorKind> {

@@ -9,11 +9,11 @@ use std::path::PathBuf;
 
 use bollard::models::ContainerCreateBody;
 use bollard::query_parameters::InspectContainerOptions;
+use godwit_dataplane::resolver;
 use godwit_protocol::ContainerId;
 
 use super::DockerRuntime;
 use crate::engine::{Container, Engine};
-use crate::network::resolver;
 use crate::{Deploy, ErrorKind};
 
 const RESOLV_CONF: &str = "/etc/resolv.conf";

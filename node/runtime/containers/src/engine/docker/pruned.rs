@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use bollard::models::ContainerSummary;
 use bollard::query_parameters::{ListContainersOptionsBuilder, RemoveContainerOptions};
+use godwit_dataplane::bridge_ports::BridgePorts;
 use godwit_os::deadline::scaled;
 use godwit_protocol::ContainerId;
 use parking_lot::Mutex;
@@ -17,7 +18,6 @@ use super::shelter::Record;
 use super::{DockerRuntime, LABEL_CONTAINER, LABEL_KEY, NETWORK, update};
 use crate::blocking::TRANSFER;
 use crate::engine::Container;
-use crate::network::bridge_ports::BridgePorts;
 use crate::{ErrorKind, Spec, State};
 
 /// How long a question about one container waits for its creation. Loading a large image takes longer, and a start waits for that.

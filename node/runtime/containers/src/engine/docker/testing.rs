@@ -3,13 +3,13 @@
 use std::path::{Path, PathBuf};
 
 use bollard::{API_DEFAULT_VERSION, Docker};
+use godwit_dataplane::testing::RANGE;
+use godwit_dataplane::tunnel::Tunnel;
 use godwit_protocol::MeshId;
 
 use super::{DockerRuntime, Listing, Store};
 use crate::blocking::TRANSFER;
 use crate::config::Config;
-use crate::network::tunnel::Tunnel;
-use godwit_dataplane::testing::RANGE;
 
 /// The one behind this socket, which has not been asked anything.
 pub fn engine(socket: &Path) -> DockerRuntime {

@@ -36,6 +36,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use containerd::Containerd;
 use futures::stream::BoxStream;
+use godwit_dataplane::nft;
 use godwit_kube::Cluster;
 use godwit_options::PodOptions;
 use godwit_protocol::{Bytes, ContainerId, ImageId};
@@ -46,7 +47,6 @@ use super::runc::{Runc, conmon};
 use super::{Container, Engine, Starting, UsageCounters};
 use crate::config::{Config, KubernetesSettings};
 use crate::logs::output::Output;
-use crate::network::nft;
 use crate::{ErrorKind, Layered, LogLine, Logs, NamedImage, Spec, State};
 
 /// The backend.

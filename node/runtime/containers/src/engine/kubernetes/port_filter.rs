@@ -2,9 +2,9 @@
 //!
 //! The rule for TCP needs no conntrack entry, which a connection lacks after a move.
 
+use godwit_dataplane::nft;
 use godwit_options::OpenPorts;
 
-use crate::network::nft;
 use crate::{Deploy, ErrorKind};
 
 /// Installs the rules in the network namespace of a process. Each member of a Pod installs the same.

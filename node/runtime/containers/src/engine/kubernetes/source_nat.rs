@@ -6,7 +6,7 @@
 
 use std::net::Ipv4Addr;
 
-use crate::network::Range;
+use godwit_dataplane::Range;
 
 /// The interfaces by which the CNIs pass their Pods' packets to the node. An address range would not do: Calico and Cilium do not use
 /// the Node's `podCIDR`.

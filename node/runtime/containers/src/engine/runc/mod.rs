@@ -41,7 +41,7 @@ pub(crate) use bundle::user as resolve_user;
 use conmon::Conmon;
 use container_dir::{CONTAINER, LOOK, RAN, clear, tidy};
 use futures::stream::BoxStream;
-use godwit_dataplane::veth;
+use godwit_dataplane::{resolver, veth};
 use godwit_oci::external::ContainerView;
 use godwit_options::HealthCheck;
 use godwit_os::deadline::scaled;
@@ -58,7 +58,6 @@ use crate::logs::output::Output;
 use crate::logs::{flush, rotation};
 use crate::migration::work_dir::WorkDir;
 use crate::monitor::cgroup::Cgroup;
-use crate::network::resolver;
 use crate::{Deploy, ErrorKind, Layered, LogLine, Logs, NamedImage, Spec, State, oci_runtime};
 
 /// How long a container may take to end when it is asked to.
@@ -564,6 +563,8 @@ fn known_to_runc(signal: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use godwit_dataplane::testing::RANGE;
+    use godwit_dataplane::tunnel::Tunnel;
     use godwit_protocol::MeshId;
     use nix::mount::MsFlags;
     use nix::sched::{CloneFlags, unshare};
@@ -573,9 +574,7 @@ mod tests {
     use super::*;
     use crate::disk;
     use crate::disk::write_json;
-    use crate::network::tunnel::Tunnel;
     use crate::spec::tests::spec;
-    use godwit_dataplane::testing::RANGE;
 
     /// A container's directory, as `make` leaves it.
     pub fn made(directory: &Path, spec: &Spec) {
