@@ -196,7 +196,8 @@ impl Keeper {
     async fn apply(&mut self) -> Result<bool, godwit_dataplane::Error> {
         self.refresh();
         let (ports, are_identified) = self.ports.scan().await;
-        self.rules.apply(ports).await.map(|()| are_identified)
+        self.rules.apply(ports).await?;
+        Ok(are_identified)
     }
 }
 
