@@ -73,6 +73,7 @@ const fn passes(operation: &Operation) -> bool {
         | Operation::DiskUse
         | Operation::Volumes(_)
         | Operation::RemainingVolumes
+        | Operation::Predecessors(_)
         | Operation::DockerVolume(_)
         | Operation::Specification(..)
         | Operation::LendImage(..)
@@ -141,6 +142,7 @@ mod tests {
             Operation::ExpireVolume(entry(), ClientId([1; 32]), Time(1)),
             Operation::FetchVolume { entry: entry(), tenant: None, bytes: 1 },
             Operation::RemainingVolumes,
+            Operation::Predecessors(of()),
             Operation::VehicleRules,
             Operation::DiskUse,
             Operation::SetAside(SetAsideAction::List),

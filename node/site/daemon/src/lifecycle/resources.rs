@@ -3,7 +3,6 @@
 use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::view::Deploy;
 use godwit_containers::config::EngineKind;
-use godwit_containers::monitor;
 
 /// The engines' quota is per 100 ms, and the kernel refuses one below 1 ms.
 const MIN_CPU_M: u32 = 10;

@@ -9,7 +9,7 @@ use godwit_config::storage::layout::INVITATIONS;
 use godwit_ledger::state::State;
 use godwit_options::clock::now;
 use godwit_protocol::record::membership::Role;
-use godwit_protocol::{Hash, Millis, Signed, SiteId, ephemeral};
+use godwit_protocol::{Hash, Millis, Signed, SiteId};
 
 use super::issued::Issued;
 use super::wire::{Invitation, Token};
