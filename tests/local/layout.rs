@@ -29,7 +29,7 @@ const CLI: Layers = &[
 ];
 
 const CONTAINERS: Layers = &[
-    &["compat", "teardown"],
+    &["teardown"],
     &["lazy"],
     &["containers"],
     &["traits"],
@@ -52,6 +52,10 @@ const DAEMON: Layers = &[
     &["host", "observer"],
     &["requests"],
     &["commands"],
+    &["backup_commands", "reboot"],
+    &["fleets"],
+    &["revisions"],
+    &["deployments"],
     &["reads", "load"],
     &["services", "membership", "kubernetes", "entry"],
     &["volumes"],
@@ -81,28 +85,6 @@ const DAEMON: Layers = &[
         "volume_names",
         "volume_store",
     ],
-];
-
-/// The parts of the daemon's subjects that extend the handle of another module, and so count as that module. The first match holds.
-const PARTS: &[(&[&str], &str)] = &[
-    (&["daemon", "fleets"], "commands"),
-    (&["daemon", "reboot"], "commands"),
-    (&["daemon", "updates", "revise"], "commands"),
-    (&["daemon", "updates"], "lifecycle"),
-    (&["daemon", "sleep"], "lifecycle"),
-    (&["daemon", "drain"], "lifecycle"),
-    (&["daemon", "jobs"], "lifecycle"),
-    (&["daemon", "backups", "caller"], "commands"),
-    (&["daemon", "backups", "project"], "commands"),
-    (&["daemon", "backups", "verify"], "commands"),
-    (&["daemon", "backups", "restore"], "commands"),
-    (&["daemon", "backups", "restore_checks"], "commands"),
-    (&["daemon", "backups", "restore_plan"], "commands"),
-    (&["daemon", "backups", "volume_backup"], "commands"),
-    (&["daemon", "backups", "volume_plan"], "commands"),
-    (&["daemon", "backups", "volume_restore"], "commands"),
-    (&["daemon", "backups", "resume"], "lifecycle"),
-    (&["daemon", "backups", "checkpoint_file"], "failover"),
 ];
 
 /// The crates whose modules have layers, and the module `cli` of `godwit`. An item that such a root defines itself needs a layer as
@@ -146,6 +128,13 @@ fn features_add_no_methods_to_the_event_loop() {
 }
 
 #[test]
+fn features_add_no_methods_to_the_commands() {
+    let files = product_files("node/site/daemon/src/");
+    let found = files_with_impl(&files, "Commands");
+    assert!(!found.is_empty() && found.iter().all(|path| path.starts_with("commands/")), "{found:#?}");
+}
+
+#[test]
 fn no_file_is_too_long() {
     let files = product_files("");
     assert!(files.len() > 300, "only {} files were found", files.len());
@@ -181,8 +170,8 @@ fn an_import_in_the_wrong_direction_is_found_however_it_is_written() {
         ("daemon/disk/stop.rs", "#[schema(value_type = super::super::host::Host)] struct S;"),
         ("daemon/disk/stop.rs", "use crate::journal;"),
         ("daemon/failover/copy.rs", "use crate::lifecycle::Lifecycle;"),
-        ("daemon/failover/copy.rs", "use crate::sleep::observation;"),
-        ("daemon/updates/trial.rs", "use super::revise::Prepared;"),
+        ("daemon/failover/copy.rs", "use crate::lifecycle::sleep::observation;"),
+        ("daemon/lifecycle/updates/trial.rs", "use crate::revisions::Prepared;"),
         ("containers/engine/runc/mod.rs", "use super::super::containers::Containers;"),
         ("containers/engine/mod.rs", "use super::{Check, ErrorKind};"),
         ("containers/logs/mod.rs", "use crate::network::Range;"),
@@ -195,7 +184,7 @@ fn an_import_in_the_wrong_direction_is_found_however_it_is_written() {
         assert_eq!(check(path, wrong).len(), 1, "{path}: {wrong}");
     }
     for (path, right) in [
-        ("daemon/fleets/turns.rs", "use crate::{commands::Commands, updates::{self, revise::Prepared}};"),
+        ("daemon/fleets/turns.rs", "use crate::{lifecycle::updates::{self, Failure}, revisions::Prepared};"),
         (
             "containers/engine/mod.rs",
             "use super::{ErrorKind, disk}; pub(in crate::lazy) fn f() {} pub(super) struct S;",
@@ -205,7 +194,7 @@ fn an_import_in_the_wrong_direction_is_found_however_it_is_written() {
             "/// [`crate::lazy`]\nconst S: [&str; 2] = [\"\\\" crate::lazy\", r#\"\" crate::lazy\"#];",
         ),
         ("containers/disk.rs", "#[cfg(test)]\nmod tests { fn f() {} use crate::lazy; }"),
-        ("containers/disk.rs", "mod inner { use super::read; } pub use crate::compat::disk::*;"),
+        ("containers/disk.rs", "mod inner { use super::read; }"),
         ("containers/disk.rs", "impl S { #[cfg(test)] fn f() { crate::lazy::run() } }"),
         ("containers/disk.rs", "m! { pub(in crate::lazy) fn f(self) { g(self.lazy, \"crate::lazy\") } }"),
     ] {
@@ -278,7 +267,9 @@ fn product_files(prefix: &str) -> Files {
 /// The files of [`NESTED`], named as if each crate were a module: `daemon/mod.rs`, `daemon/start.rs`.
 fn layered_files() -> Files {
     named_files(|path| {
-        let name = path.strip_prefix("node/")?.replacen("src/", "", 1).replace("/lib.rs", "/mod.rs");
+        let (package, file) = path.strip_prefix("node/")?.split_once("src/")?;
+        let package = package.split_once('/').map_or(package, |(_role, name)| name);
+        let name = format!("{package}{file}").replace("/lib.rs", "/mod.rs");
         NESTED.iter().any(|(root, _)| name.starts_with(&format!("{root}/"))).then_some(name)
     })
 }
@@ -312,21 +303,13 @@ fn violations(files: &Files, nested: &[(&str, Layers)]) -> Vec<String> {
         // The module itself comes first: it needs a layer even if it imports nothing.
         for path in [module].into_iter().chain(references).filter(|path| path.first() == module.first()) {
             let to = path.get(1).map_or("the parent module", |name| origin(files, root, name));
-            let checked = check(layers, part(module).unwrap_or(&module[1]), part(path).unwrap_or(to));
+            let checked = check(layers, &module[1], to);
             found.extend(checked.err().map(|problem| format!("{file}: {problem}")));
         }
     }
     found.sort();
     found.dedup();
     found
-}
-
-/// The module as which a path counts by [`PARTS`].
-fn part(path: &[String]) -> Option<&'static str> {
-    PARTS
-        .iter()
-        .find(|(prefix, _)| path.get(..prefix.len()).is_some_and(|start| start == *prefix))
-        .map(|(_, module)| *module)
 }
 
 /// Every path by which a command names another, or the module that has them all.
@@ -371,7 +354,7 @@ struct Source {
     /// The file's module. During the visit, the inline module that is being visited.
     module: ItemPath,
     lines: usize,
-    /// The paths that the code names, except re-exports of `compat`. An import from another crate appears below `module`.
+    /// The paths that the code names. An import from another crate appears below `module`.
     references: Vec<ItemPath>,
     /// The targets of its `use` items, by the names that they bind.
     imports: BTreeMap<String, ItemPath>,
@@ -474,11 +457,6 @@ impl Visit<'_> for Source {
     }
 
     fn visit_item_use(&mut self, item: &ItemUse) {
-        if let (Visibility::Public(_), UseTree::Path(first)) = (&item.vis, &item.tree)
-            && matches!(&*first.tree, UseTree::Path(second) if first.ident == "crate" && second.ident == "compat")
-        {
-            return;
-        }
         self.add_use(self.module.clone(), &item.tree);
     }
 

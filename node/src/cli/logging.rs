@@ -14,12 +14,18 @@ use tracing_subscriber::EnvFilter;
 const LOG_BYTES_MAX: u64 = 8 << 20;
 
 /// The modules that a released filter may name, each with its log target. The first match holds.
-const TARGETS: [(&str, &str); 13] = [
+const TARGETS: [(&str, &str); 19] = [
     ("godwit::daemon::commands::fleets", "godwit_daemon::fleets"),
-    ("godwit::daemon::commands::revise", "godwit_daemon::updates::revise"),
-    ("godwit::daemon::lifecycle::update", "godwit_daemon::updates"),
-    ("godwit::daemon::lifecycle::sleep", "godwit_daemon::sleep"),
-    ("godwit::daemon::lifecycle::job", "godwit_daemon::jobs"),
+    ("godwit::daemon::commands::revise", "godwit_daemon::revisions"),
+    ("godwit::daemon::lifecycle::update", "godwit_daemon::lifecycle::updates"),
+    ("godwit::daemon::lifecycle::job", "godwit_daemon::lifecycle::jobs"),
+    ("godwit_daemon::updates::revise", "godwit_daemon::revisions"),
+    ("godwit_daemon::updates", "godwit_daemon::lifecycle::updates"),
+    ("godwit_daemon::sleep", "godwit_daemon::lifecycle::sleep"),
+    ("godwit_daemon::jobs", "godwit_daemon::lifecycle::jobs"),
+    ("godwit_daemon::drain=", "godwit_daemon::lifecycle::drain="),
+    ("godwit_daemon::backups::restore", "godwit_daemon::backup_commands::restore"),
+    ("godwit_daemon::commands::deploy", "godwit_daemon::deployments"),
     ("godwit::daemon::routing", "godwit_daemon_routing"),
     ("godwit::daemon", "godwit_daemon"),
     ("godwit::chunks", "godwit_chunks"),
@@ -84,6 +90,6 @@ mod tests {
     fn a_filter_on_released_modules_names_their_crates() {
         let filter =
             super::with_targets("godwit=info,godwit::runtime::engine=trace,godwit::daemon::lifecycle::job=off");
-        assert_eq!(filter, "godwit=info,godwit_containers::engine=trace,godwit_daemon::jobs=off");
+        assert_eq!(filter, "godwit=info,godwit_containers::engine=trace,godwit_daemon::lifecycle::jobs=off");
     }
 }

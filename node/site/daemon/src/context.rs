@@ -1,5 +1,6 @@
 //! The identity, settings and handles that all parts of a running site share, on any thread.
 
+mod declaration;
 mod guest_images;
 
 use std::collections::BTreeMap;
@@ -8,6 +9,7 @@ use std::sync::Arc;
 use ed25519_dalek::SigningKey;
 use godwit_api::error::ApiProblem;
 use godwit_api::request::Notice;
+use godwit_api::resolve::{Candidate, one};
 use godwit_config::Config;
 use godwit_config::storage::json;
 use godwit_config::storage::layout::{DRAINED, ENDED, ENGINE, RESTARTED, STARTED_ALONE, STOPPED, UNSETTLED};
@@ -295,5 +297,16 @@ impl SiteContext {
     /// Markers of the containers whose deployment or removal is unfinished.
     pub fn unsettled(&self) -> Markers {
         Markers(self.config.data_dir.join(UNSETTLED))
+    }
+
+    pub fn site_named(&self, name: &str) -> Result<SiteId, ApiProblem> {
+        let state = self.ledger.borrow();
+        let sites: Vec<_> =
+            state.members().map(|member| Candidate { id: member.site, name: member.name.to_string() }).collect();
+        one("site", name, &sites)
+    }
+
+    pub fn progress(&self, subject: &str, task: String, done: u64, total: u64) {
+        drop(self.notices.send(Notice::Progress { subject: subject.to_owned(), task, done, total }));
     }
 }

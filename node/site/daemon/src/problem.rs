@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use godwit_api::error::{ApiProblem, Code, Kind};
 use godwit_containers::ErrorKind;
+use godwit_containers::admission::Refusal;
 use godwit_ledger::state::State;
 use godwit_os::deadline::scaled;
 use godwit_protocol::{ContainerId, Millis, Time};
@@ -105,6 +106,11 @@ pub fn unsaved(error: std::io::Error) -> ApiProblem {
 pub(super) fn unwelcome(why: godwit_protocol::hosting::Unwelcome) -> ApiProblem {
     ApiProblem::new(Kind::Forbidden, format!("the site does not take it: {why}"))
         .remedy("`godwit hosting list` shows the agreements and their budgets")
+}
+
+/// The refusal to enter or change a container for a privilege that it has.
+pub fn privileged(refusal: Refusal) -> ApiProblem {
+    Refusal { problem: format!("{}, which the container or its group has", refusal.problem), ..refusal }.into()
 }
 
 #[cfg(test)]

@@ -101,7 +101,7 @@ pub fn split(
         name: _,
         project: _,
         aliases: _,
-        // The following fields refer to the mesh, and `commands::deploy` and `lifecycle::deploy` resolve them.
+        // The following fields refer to the mesh, and `deployments` and `lifecycle::deploy` resolve them.
         clients: _,
         site: _,
         profile: _,

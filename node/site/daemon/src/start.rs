@@ -52,14 +52,17 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use super::access::Access;
+use super::backup_commands::BackupCommands;
 use super::backups::Backups;
 use super::commands::{Commands, ExecSessions};
 use super::context::SiteContext;
+use super::deployments::Deployments;
 use super::disk::{DiskKeeper, DiskParts, open_reserve};
 use super::entry::EntryKeeper;
 use super::entry::lan_names::LanNames;
 use super::failover::FailoverHost;
 use super::failures::Failures;
+use super::fleets::Fleets;
 use super::gossip::{first_sequence, software};
 use super::handoff::image_store::Images;
 use super::handoff::{Advance, Finished, HandoffDirs, Tasks};
@@ -73,9 +76,11 @@ use super::mesh_clock::MeshClock;
 use super::metrics::Metrics;
 use super::power::Hooks;
 use super::reads::{self, Reads};
+use super::reboot::Reboots;
 use super::remote::Remote;
 use super::replica::Ledger;
 use super::requests::{Backlog, Requests};
+use super::revisions::Revisions;
 use super::services::Services;
 use super::snapshot::Publisher;
 use super::states::{States, Subscriptions};
@@ -253,26 +258,86 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
     let reads = start_reads(&core, &publisher, &remote, &governance, &warm, &access.gateway, listeners.url());
     let services =
         Services::start(Arc::clone(&context), calls.core(), Arc::clone(&remote), lifecycle.clone(), snapshots).await?;
+    let backups = Backups::start(&context, calls.core(), &remote, &protector, core.states.clone());
+    let volumes = Volumes::start(Arc::clone(&context), calls.core(), Arc::clone(&remote), lifecycle.clone());
+    let deployments = Arc::new(Deployments {
+        context: Arc::clone(&context),
+        event_loop: calls.core(),
+        remote: Arc::clone(&remote),
+        lifecycle: lifecycle.clone(),
+        protector: Arc::clone(&protector),
+        backups: Arc::clone(&backups),
+        reads: reads.clone(),
+        images: core.tasks.image_transfers(),
+    });
+    let revisions = Arc::new(Revisions {
+        context: Arc::clone(&context),
+        event_loop: calls.core(),
+        remote: Arc::clone(&remote),
+        lifecycle: lifecycle.clone(),
+        protector: Arc::clone(&protector),
+        backups: Arc::clone(&backups),
+        volumes: Arc::clone(&volumes),
+        images: core.tasks.image_transfers(),
+        deployments: Arc::clone(&deployments),
+    });
+    let fleets = Arc::new(Fleets {
+        context: Arc::clone(&context),
+        event_loop: calls.core(),
+        remote: Arc::clone(&remote),
+        lifecycle: lifecycle.clone(),
+        protector: Arc::clone(&protector),
+        backups: Arc::clone(&backups),
+        volumes: Arc::clone(&volumes),
+        reads: reads.clone(),
+        gateway: access.gateway.clone(),
+        images: core.tasks.image_transfers(),
+        memory: Default::default(),
+        deployments: Arc::clone(&deployments),
+        revisions: Arc::clone(&revisions),
+    });
+    let backup_commands = Arc::new(BackupCommands {
+        context: Arc::clone(&context),
+        event_loop: calls.core(),
+        remote: Arc::clone(&remote),
+        lifecycle: lifecycle.clone(),
+        protector: Arc::clone(&protector),
+        backups: Arc::clone(&backups),
+        volumes: Arc::clone(&volumes),
+        reads: reads.clone(),
+        gateway: access.gateway.clone(),
+        deployments: Arc::clone(&deployments),
+        fleets: Arc::clone(&fleets),
+    });
+    let reboots = Arc::new(Reboots {
+        context: Arc::clone(&context),
+        event_loop: calls.core(),
+        lifecycle: lifecycle.clone(),
+        reads: reads.clone(),
+    });
     let commands = Arc::new(Commands {
         context: Arc::clone(&context),
         event_loop: calls.execs(),
-        backups: Backups::start(&context, calls.core(), &remote, &protector, core.states.clone()),
-        volumes: Volumes::start(Arc::clone(&context), calls.core(), Arc::clone(&remote), lifecycle.clone()),
+        backups,
+        volumes,
         remote,
         lifecycle: lifecycle.clone(),
         protector,
         services,
         reads,
-        images: core.tasks.image_transfers(),
         binding: tokio::sync::Mutex::default(),
-        fleets: Default::default(),
+        deployments,
+        revisions,
+        fleets,
+        backup_commands,
+        reboots,
         gateway: access.gateway.clone(),
         tokens: Arc::default(),
         adopting: tokio::sync::Mutex::default(),
         users: users.clone(),
         next_head: tokio::time::Instant::now().into(),
     });
-    commands.lend_fleet_specs();
+    commands.fleets.lend_fleet_specs();
     commands.reads.backups.get_or_init(|| Arc::downgrade(&commands.backups));
     Arc::clone(&commands).follow_provider().await;
     Arc::clone(&commands).keep_log_committed();
@@ -282,11 +347,11 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
     }
     Arc::clone(&commands).keep_declared();
     Arc::clone(&commands).constrain_inherited();
-    Arc::clone(&commands).prune_archive();
-    Arc::clone(&commands).keep_scratch_copies();
-    Arc::clone(&commands).keep_reboots();
-    Arc::clone(&commands).keep_fleets();
-    Arc::clone(&commands).keep_waiting_revisions();
+    Arc::clone(&commands.revisions).prune_archive();
+    Arc::clone(&commands.backup_commands).keep_scratch_copies();
+    Arc::clone(&commands.reboots).keep_reboots();
+    Arc::clone(&commands.fleets).keep_fleets();
+    Arc::clone(&commands.revisions).keep_waiting_revisions();
     commands.lifecycle.keep_drain_deadline();
     commands.lifecycle.keep_sleepers(&access.gateway);
     tokio::spawn(context.stopping.clone().run_until_cancelled_owned(Arc::clone(&commands).serve_joins()));

@@ -1,4 +1,4 @@
-//! Stores the revisions that wait for the end of a job's run, at most one for each job. `updates/revise/waiting.rs` installs them.
+//! Stores the revisions that wait for the end of a job's run, at most one for each job. `revisions/waiting.rs` installs them.
 
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File};

@@ -48,16 +48,16 @@ type Row = (&'static str, &'static str, &'static [&'static str], &'static str, f
 
 #[rustfmt::skip]
 const TABLE: &[Row] = &[
-    ("API, Compose, command, restore from a store", "Deploy", &["commands/execute", "backups/restore"], "ADG LDG G GG", |it| it.deploy(&Way::Deploy(it.principal()))),
+    ("API, Compose, command, restore from a store", "Deploy", &["commands/execute", "backup_commands/restore"], "ADG LDG G GG", |it| it.deploy(&Way::Deploy(it.principal()))),
     ("for a tenant", "Deploy", &[], "GGG GGG G GG", |it| it.for_tenant().deploy(&Way::Deploy(it.principal()))),
     ("MobilePod", "Deploy", &[], "DDX DDX G GG", |it| it.as_pod().deploy(&Way::Deploy(it.principal()))),
-    ("Compose's check", "Check", &["commands/execute", "backups/restore", "backups/restore_checks"], "ADG LDG G GG", |it| it.judge().check_new(&Way::Check(it.principal()), &it.deploy)),
-    ("backup", "Backup", &["commands/deploy", "lifecycle/admission"], "ADG --- - --", |it| it.deploy(&Way::Backup(it.caller.clone()))),
+    ("Compose's check", "Check", &["commands/execute", "backup_commands/restore", "backup_commands/restore_checks"], "ADG LDG G GG", |it| it.judge().check_new(&Way::Check(it.principal()), &it.deploy)),
+    ("backup", "Backup", &["deployments/mod", "lifecycle/admission"], "ADG --- - --", |it| it.deploy(&Way::Backup(it.caller.clone()))),
     ("service", "Service", &["services/hosting"], "DD- DD- G G-", |it| it.deploy(&it.service("app:1", false))),
-    ("exec", "Exec", &["commands/exec", "commands/execute", "commands/set_aside", "backups/restore"], "ADG LDG G GG", |it| it.enter(Way::Exec)),
-    ("update", "Update", &["commands/execute", "commands/trust", "updates/revise/mod"], "ADG LDG G GG", |it| it.enter(Way::Update)),
-    ("revision", "Update", &["commands/execute", "updates/revise/mod", "updates/mod"], "ADG LDG G GG", |it| it.deploy(&Way::Update(it.principal()))),
-    ("revision after a job's run", "Update", &["updates/revise/waiting", "updates/revise/waiting"], "ADG LDG G GG", |it| it.deploy(&Way::Update(it.principal()))),
+    ("exec", "Exec", &["commands/exec", "commands/execute", "commands/set_aside", "backup_commands/restore"], "ADG LDG G GG", |it| it.enter(Way::Exec)),
+    ("update", "Update", &["commands/execute", "commands/trust", "revisions/mod"], "ADG LDG G GG", |it| it.enter(Way::Update)),
+    ("revision", "Update", &["commands/execute", "revisions/mod", "lifecycle/updates/mod"], "ADG LDG G GG", |it| it.deploy(&Way::Update(it.principal()))),
+    ("revision after a job's run", "Update", &["revisions/waiting", "revisions/waiting"], "ADG LDG G GG", |it| it.deploy(&Way::Update(it.principal()))),
     ("fleet's definition", "Update", &["fleets/define"], "ADG --- - --", |it| it.deploy(&Way::Update(it.principal()))),
     ("fleet's member", "Deploy", &["fleets/supply"], "ADG LDG - GG", |it| it.deploy(&Way::Deploy(it.definer()))),
     ("handoff", "Handoff", &["handoff/target"], "ADG LDG G GG", |it| it.arrive(Way::Handoff)),

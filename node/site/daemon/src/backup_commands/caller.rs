@@ -12,9 +12,9 @@ use godwit_protocol::bounded::Text;
 use serde::de::DeserializeOwned;
 use tokio::sync::mpsc;
 
-use super::lineage::FleetPlace;
+use super::BackupCommands;
 use super::volume_plan::VolumePlan;
-use crate::commands::Commands;
+use crate::backups::lineage::FleetPlace;
 use crate::loop_core::Completion;
 use crate::remote::wire::Frame;
 
@@ -28,7 +28,7 @@ pub(crate) fn progress_to(out: &mpsc::Sender<Frame>) -> impl Fn(u64, u64) + Send
     }
 }
 
-impl Commands {
+impl BackupCommands {
     pub async fn create_backup(
         self: Arc<Self>,
         container: ContainerId,
@@ -40,7 +40,7 @@ impl Commands {
     }
 
     /// Takes a backup at the container's site. It goes on if the caller is cut off.
-    pub(crate) async fn create_backup_here(
+    pub async fn create_backup_here(
         &self,
         container: ContainerId,
         request: CreateBackup,
@@ -58,7 +58,7 @@ impl Commands {
     ) -> Result<RestoredBackup, ApiProblem> {
         super::verify::name_copy(&mut request);
         let viewer = tenancy.caller.tenant.clone();
-        let named = request.site.as_deref().map(|name| self.site_named(name)).transpose()?;
+        let named = request.site.as_deref().map(|name| self.context.site_named(name)).transpose()?;
         let mut plan = self.plan_restore(&request, viewer.as_deref()).await?;
         let (site, mut claims) = (named.or(plan.site).unwrap_or(self.context.me), Vec::new());
         self.backups.check_shares_with(&site)?;
@@ -92,7 +92,7 @@ impl Commands {
     ) -> Result<T, ApiProblem> {
         let (mut session, mut frame) = self.remote.start(target, caller, operation).await?;
         while let Frame::Progress { done, total } = frame {
-            self.progress(subject, task.to_owned(), done, total);
+            self.context.progress(subject, task.to_owned(), done, total);
             frame = session.next().await?;
         }
         self.remote.answer_in(frame).await

@@ -23,13 +23,13 @@ use godwit_protocol::operator::Home;
 use godwit_protocol::{FleetId, ImageId};
 use tokio::time::{Instant, sleep};
 
-use super::Found;
-use super::catalog::{escaped, not_found};
-use super::manifest::{Manifest, Member};
-use super::naming::{overlap, summaries};
-use super::selection::{Candidates, Selection, is_named_after, services_of};
-use super::surroundings::{MemberRevision, services_in};
-use crate::commands::Commands;
+use super::BackupCommands;
+use crate::backups::Found;
+use crate::backups::catalog::{escaped, not_found};
+use crate::backups::manifest::{Manifest, Member};
+use crate::backups::naming::{overlap, summaries};
+use crate::backups::selection::{Candidates, Selection, is_named_after, services_of};
+use crate::backups::surroundings::{MemberRevision, services_in};
 use crate::loop_core::Completion;
 use crate::problem::engine;
 
@@ -94,20 +94,20 @@ fn check_unrivalled(chosen: &Found, all: &[Found]) -> Result<(), ApiProblem> {
 }
 
 struct ProjectRestore {
-    site: Arc<Commands>,
+    site: Arc<BackupCommands>,
     request: RestoreProject,
     tenancy: Tenancy,
     report: RestoredProject,
 }
 
-impl Commands {
+impl BackupCommands {
     /// Restores a project or a fleet. It goes on if the caller is cut off.
     pub async fn restore_project(
         self: Arc<Self>,
         request: RestoreProject,
         tenancy: Tenancy,
     ) -> Result<RestoredProject, ApiProblem> {
-        request.site.as_deref().map(|name| self.site_named(name)).transpose()?;
+        request.site.as_deref().map(|name| self.context.site_named(name)).transpose()?;
         let restore = ProjectRestore { site: self, request, tenancy, report: RestoredProject::default() };
         Completion::spawn(Box::pin(restore.run())).wait().await
     }
@@ -222,7 +222,7 @@ impl ProjectRestore {
             let sites = Vec::from_iter(sites.map(|member| escaped(member.name.as_str())));
             return site_of_slot(backup, &sites, self.request.site.clone()).filter(|_| !is_present);
         }
-        let former = self.site.site_named(&backup.site_name).ok();
+        let former = self.site.context.site_named(&backup.site_name).ok();
         let former =
             former.filter(|site| self.site.backups.shares_with(site) && self.site.context.net.is_reachable(site));
         self.request.site.clone().or(former.map(|site| site.to_string())).filter(|_| !is_present)
@@ -244,7 +244,7 @@ impl ProjectRestore {
             default_constraints,
             ..Default::default()
         };
-        self.site.progress(&name, format!("restore {names}"), 0, 0);
+        self.site.context.progress(&name, format!("restore {names}"), 0, 0);
         let restored = Box::pin(Arc::clone(&self.site).restore_backup(request, self.tenancy.clone())).await;
         let lacks = restored.iter().flat_map(|one| &one.failed);
         self.report.failed.extend(lacks.map(|lack| format!("{names}: {lack}")));
@@ -337,9 +337,9 @@ impl ProjectRestore {
             Some(member) => Some(self.fetch_image(defining, member).await?),
             None => None,
         };
-        self.site.progress(&self.request.name, format!("create the fleet {name}"), 0, 0);
+        self.site.context.progress(&self.request.name, format!("create the fleet {name}"), 0, 0);
         let created =
-            Box::pin(Arc::clone(&self.site).define_fleet(None, *request, self.tenancy.clone(), image)).await?;
+            Box::pin(Arc::clone(&self.site.fleets).define_fleet(None, *request, self.tenancy.clone(), image)).await?;
         self.report.fleets.push(name.to_owned());
         self.report.notes.extend(created.notes);
         for slot in &created.fleet.slots {
@@ -367,10 +367,11 @@ impl ProjectRestore {
 
     /// Brings a fleet's image to this site, from which the other sites fetch it.
     async fn fetch_image(&self, found: &Found, member: &Member) -> Result<ImageId, ApiProblem> {
-        let Commands { context, backups, .. } = &*self.site;
+        let BackupCommands { context, backups, .. } = &*self.site;
         if !context.runtime.image_present(member.image).await.map_err(engine)? {
-            let progress =
-                |done, total| self.site.progress(&self.request.name, "read from the store".to_owned(), done, total);
+            let progress = |done, total| {
+                self.site.context.progress(&self.request.name, "read from the store".to_owned(), done, total)
+            };
             backups.load_image(member, &backups.download(found, &progress).await?.0).await?;
         }
         backups.name_image(member).await.map(|()| member.image)
@@ -380,7 +381,7 @@ impl ProjectRestore {
         let until = Instant::now() + scaled(FLEET_WAIT);
         loop {
             sleep(POLL).await;
-            let view = self.site.reads.fleet(&self.site.fleet(&id)?).await?;
+            let view = self.site.reads.fleet(&self.site.fleets.fleet(&id)?).await?;
             if view.settled || Instant::now() > until {
                 let note = || format!("the fleet {0} has {1}: see `godwit fleets {0}`", view.name, view.readiness());
                 // A member may be absent with its client or during a drain, or asleep.
@@ -404,7 +405,7 @@ impl ProjectRestore {
         };
         let (mut fewest, mut futile_rounds) = (started.len(), 0);
         while fewest > 0 && futile_rounds <= FUTILE_ROUNDS_MAX {
-            self.site.progress(&self.request.name, "check that the services stay up".to_owned(), 0, 0);
+            self.site.context.progress(&self.request.name, "check that the services stay up".to_owned(), 0, 0);
             sleep(PROBATION).await;
             let mut down = self.site.reads.containers().await?;
             down.retain(has_failed);

@@ -24,22 +24,22 @@ use godwit_protocol::{Address, ContainerId, SiteId, Time};
 use tokio::sync::{mpsc, oneshot};
 use tracing::{info, warn};
 
+use super::BackupCommands;
 use super::caller::progress_to;
 use super::restore_plan::{RestorePlan, conflict};
 use crate::activity::{Activity, Claim, Request};
 use crate::admission::{Principal, Way};
 use crate::backups::manifest::{Manifest, Member, STATE, VOLUMES, incomplete};
 use crate::backups::{Progress, blocking};
-use crate::commands::Commands;
-use crate::commands::execute::privileged;
-use crate::jobs::is_job;
 use crate::lifecycle::admission::{check_cut_off, check_options};
+use crate::lifecycle::jobs::is_job;
 use crate::lifecycle::{Lifecycle, Origin};
 use crate::loop_core::{Completion, LoopCore};
+use crate::problem::privileged;
 use crate::problem::{engine, stopping};
 use crate::remote::wire::Frame;
+use crate::revisions::changes::Changes;
 use crate::spec::{Registered, request_of};
-use crate::updates::revise::changes::Changes;
 
 /// A container that exists, stopped, with the address that it had in the backup.
 type Created = (Arc<Unpacked>, Address);
@@ -51,9 +51,9 @@ fn open(files: &Path, manifest: &Manifest) -> Result<Vec<Unpacked>, ApiProblem> 
     if saved.len() == manifest.containers.len() { Ok(saved) } else { Err(incomplete()) }
 }
 
-impl Commands {
+impl BackupCommands {
     /// Runs a restore for a user of the tenant `viewer`. It goes on if the caller is cut off.
-    pub(crate) async fn restore_here(
+    pub async fn restore_here(
         self: &Arc<Self>,
         mut request: RestoreBackup,
         (sender, by, viewer): (SiteId, Principal, Option<String>),
@@ -248,7 +248,7 @@ impl Commands {
         }
         for Member { deploy, .. } in &plan.manifest.containers {
             let (home, way) = (self.context.home(deploy.tenant.clone()), Way::Check(by.clone()));
-            self.admit_here(deploy, way.clone(), &[]).await?;
+            self.deployments.admit_here(deploy, way.clone(), &[]).await?;
             let deploy = deploy.clone();
             let check = move |core: &mut LoopCore| {
                 check_options(core, &deploy)

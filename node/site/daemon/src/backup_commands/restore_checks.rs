@@ -10,12 +10,12 @@ use godwit_protocol::constraints::Constraints;
 use godwit_protocol::volume::VolumeId;
 use godwit_protocol::{ContainerId, SiteId};
 
-use super::manifest::Manifest;
+use super::BackupCommands;
 use super::restore_plan::{RestorePlan, conflict};
 use crate::admission::{AdmittedAs, Principal, Way};
-use crate::commands::Commands;
-use crate::commands::execute::privileged;
+use crate::backups::manifest::Manifest;
 use crate::constraints;
+use crate::problem::privileged;
 
 /// The attributes of a container that say who may have its data, and where.
 pub(super) fn guard_of(state: &State, container: &ContainerId, site: &SiteId) -> Attributes {
@@ -39,7 +39,7 @@ fn portable(state: &State, mut constraints: Constraints, site: &SiteId) -> Const
     constraints
 }
 
-impl Commands {
+impl BackupCommands {
     /// Checks that a user may have a backup's data, and may stop the containers and displace the kept volumes that it replaces.
     ///
     /// Returns the attributes that record the capabilities and privileges of each of the backup's containers.

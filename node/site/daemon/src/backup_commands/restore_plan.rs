@@ -8,11 +8,11 @@ use godwit_protocol::operator::Home;
 use godwit_protocol::protection::Protection;
 use godwit_protocol::{ContainerId, SiteId};
 
+use super::BackupCommands;
+use super::volume_plan::VolumePlan;
 use crate::backups::Found;
 use crate::backups::lineage::{FirstContainer, Provenance};
 use crate::backups::manifest::{Manifest, Member};
-use crate::backups::volume_plan::VolumePlan;
-use crate::commands::Commands;
 use crate::constraints::adopt_portable;
 
 /// The containers that a restore creates, and those that it replaces.
@@ -41,7 +41,7 @@ fn named<'a>(state: &'a State, home: &Home, name: &str) -> Option<(&'a Container
     namesakes.find(|(id, _)| State::name_scope(state.home(id).as_ref()) == scope)
 }
 
-impl Commands {
+impl BackupCommands {
     /// Finds a backup that a user of the tenant `viewer` sees, and fits its containers into this mesh. Changes nothing.
     pub(crate) async fn plan_restore(
         &self,

@@ -22,8 +22,8 @@ use godwit_protocol::bounded::Text;
 use godwit_protocol::operator::TenantName;
 use tokio::sync::watch;
 
-use super::blocking;
-use crate::commands::Commands;
+use super::BackupCommands;
+use crate::backups::blocking;
 use crate::keeper::{Next, Outcome, changes};
 use crate::problem::{engine, unsaved};
 
@@ -74,7 +74,7 @@ impl Drop for InUse<'_> {
     }
 }
 
-impl Commands {
+impl BackupCommands {
     fn scratch_copies(&self) -> PathBuf {
         self.context.config.data_dir.join(SCRATCH_COPIES)
     }

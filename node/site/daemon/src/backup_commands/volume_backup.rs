@@ -17,17 +17,17 @@ use godwit_protocol::{Millis, SiteId};
 use tokio::sync::mpsc;
 use tracing::info;
 
+use super::BackupCommands;
 use super::caller::progress_to;
-use super::manifest::{LoneVolume, Manifest, VOLUMES};
 use super::restore_checks::{guard_of, guard_of_kept};
-use super::{Progress, Scratch, blocking, local};
 use crate::admission::Principal;
-use crate::commands::Commands;
+use crate::backups::manifest::{LoneVolume, Manifest, VOLUMES};
+use crate::backups::{Progress, Scratch, blocking, local};
 use crate::loop_core::Completion;
 use crate::remote::wire::Frame;
 use crate::volumes::not_kept;
 
-impl Commands {
+impl BackupCommands {
     /// The caller's side.
     pub async fn back_up_volume(
         self: Arc<Self>,
@@ -41,7 +41,7 @@ impl Commands {
     }
 
     /// The side of the volume's site. It goes on if the caller is cut off.
-    pub(crate) async fn back_up_volume_here(
+    pub async fn back_up_volume_here(
         self: &Arc<Self>,
         volume: (VolumeScope, String),
         store: Option<String>,

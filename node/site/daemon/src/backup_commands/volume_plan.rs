@@ -14,9 +14,9 @@ use godwit_protocol::operator::Home;
 use godwit_protocol::volume::names_in;
 use godwit_protocol::{ContainerId, SiteId};
 
-use super::lineage::FleetPlace;
-use super::manifest::{Manifest, Member};
 use super::restore_plan::conflict;
+use crate::backups::lineage::FleetPlace;
+use crate::backups::manifest::{Manifest, Member};
 
 /// The volumes that a restore installs.
 pub(crate) struct VolumePlan {

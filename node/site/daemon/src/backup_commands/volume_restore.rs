@@ -22,20 +22,20 @@ use godwit_protocol::volume::VolumeId;
 use tokio::time::timeout;
 use tracing::info;
 
-use super::manifest::VOLUMES;
+use super::BackupCommands;
 use super::restore_plan::{RestorePlan, conflict};
 use super::volume_plan::VolumePlan;
-use super::{Progress, blocking};
 use crate::activity::{Activity, Claim, Request};
 use crate::admission::Principal;
-use crate::commands::Commands;
+use crate::backups::manifest::VOLUMES;
+use crate::backups::{Progress, blocking};
 use crate::problem::{engine, unsaved};
 use crate::volume_store::create;
 
 /// The longest wait for a fleet to create a member on its restored volumes.
 const REFILL: Duration = Duration::from_secs(30);
 
-impl Commands {
+impl BackupCommands {
     pub(super) async fn restore_volumes(
         &self,
         (plan, volumes): (&RestorePlan, &VolumePlan),
@@ -58,7 +58,7 @@ impl Commands {
                 self.backups.name_image(member).await?;
             }
         }
-        let hold = slot.map(|(fleet, slot)| self.hold_slot(fleet, slot)).transpose()?;
+        let hold = slot.map(|(fleet, slot)| self.fleets.hold_slot(fleet, slot)).transpose()?;
         // A container may have taken the volumes during the download.
         let users = self.admit_volume_restore((plan, volumes), by, request, size).await?;
         let mut report = self.blank_report(plan);

@@ -61,7 +61,7 @@ impl Backups {
         self.context.sleepers().of(container).filter(|sleep| sleep.phase == Phase::Asleep).map(|sleep| sleep.nonce)
     }
 
-    pub(super) async fn capture(
+    pub(crate) async fn capture(
         self: &Arc<Self>,
         container: ContainerId,
         pack: PathBuf,

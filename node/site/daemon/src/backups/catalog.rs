@@ -37,16 +37,16 @@ pub(crate) struct Found {
     pub id: String,
     pub view: BackupView,
     /// The tag of the mesh that took it.
-    pub(super) mesh: String,
+    pub(crate) mesh: String,
     /// The container whose schedule took it.
-    pub(super) schedule: Option<ContainerId>,
+    pub(crate) schedule: Option<ContainerId>,
     /// The digests of its files and memory, and of all that it holds. A backup of 0.3.0 has none.
     pub(super) data_digest: Option<String>,
     pub(super) state_digest: Option<String>,
 }
 
 /// A name as a part of a tag, which restic would split at a comma.
-pub(super) fn escaped(name: &str) -> String {
+pub(crate) fn escaped(name: &str) -> String {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte);
     name.bytes()
         .map(|byte| if is_plain(byte) { char::from(byte).to_string() } else { format!("%{byte:02x}") })
@@ -102,19 +102,19 @@ impl Found {
         self.view.taken_ms.since(now) > CLOCK_SKEW_MAX
     }
 
-    pub(super) fn has_id(&self, prefix: &str) -> bool {
+    pub(crate) fn has_id(&self, prefix: &str) -> bool {
         prefix.len() >= SHORT_ID && self.id.starts_with(prefix)
     }
 }
 
-pub(super) fn not_found(name: &str) -> ApiProblem {
+pub(crate) fn not_found(name: &str) -> ApiProblem {
     ApiProblem::new(Kind::NotFound, format!("there is no backup `{name:.64}`"))
         .remedy("`godwit backup list` shows their ids")
 }
 
 impl Backups {
     /// The mark of this mesh in tags.
-    pub(super) fn mesh_tag(&self) -> String {
+    pub(crate) fn mesh_tag(&self) -> String {
         format!("{:.16}", self.context.net.mesh().to_string())
     }
 
@@ -143,7 +143,7 @@ impl Backups {
     }
 
     /// The backups that a viewer sees, the oldest first, and the problems of some stores. Fails if none can be read.
-    pub(super) async fn survey(
+    pub(crate) async fn survey(
         &self,
         store: Option<&str>,
         viewer: Option<&str>,

@@ -115,7 +115,7 @@ impl Backups {
     }
 
     /// Notes the outcome of an attempt for all members. A conflict, such as a handoff, passes by itself and is no failure.
-    pub(super) async fn record(
+    pub(crate) async fn record(
         &self,
         container: ContainerId,
         store: &str,
@@ -148,7 +148,7 @@ impl Backups {
     }
 
     /// Takes a backup, unless the schedule has one of the same state.
-    pub(super) async fn take(
+    pub(crate) async fn take(
         self: &Arc<Self>,
         container: ContainerId,
         (store, writer): (&BackupStore, &mut Writer),
@@ -202,7 +202,7 @@ impl Backups {
     }
 
     /// Uploads a backup's files, tagged with its schedule and `more_tags`. Returns its complete view, and the bytes that were new.
-    pub(super) async fn send(
+    pub(crate) async fn send(
         &self,
         (store, writer): (&BackupStore, &mut Writer),
         files: &Path,

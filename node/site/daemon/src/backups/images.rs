@@ -16,7 +16,7 @@ use crate::problem::engine;
 
 impl Backups {
     /// Loads a member's image from a downloaded backup, unless the engine has it.
-    pub(super) async fn load_image(&self, member: &Member, files: &Path) -> Result<(), ApiProblem> {
+    pub(crate) async fn load_image(&self, member: &Member, files: &Path) -> Result<(), ApiProblem> {
         let (runtime, id) = (&self.context.runtime, member.image);
         let directory = files.join(IMAGES).join(id.to_string());
         let guest = self.context.disk.guest_at(Some(&self.context.home(member.deploy.tenant.clone())));
@@ -33,7 +33,7 @@ impl Backups {
     }
 
     /// Tags a loaded image with the name by which its container was deployed, unless another image has that name.
-    pub(super) async fn name_image(&self, Member { deploy, image, .. }: &Member) -> Result<(), ApiProblem> {
+    pub(crate) async fn name_image(&self, Member { deploy, image, .. }: &Member) -> Result<(), ApiProblem> {
         match restored_name(deploy.tenant.as_ref().map(Text::as_str), deploy.image.as_str(), *image) {
             Some(name) => self.context.runtime.name_image(*image, name).await.map_err(engine),
             None => Ok(()),

@@ -35,7 +35,7 @@ pub(crate) fn of_container(state: &State, id: &ContainerId, labels: &BTreeMap<St
 
 impl Backups {
     /// Points a restored schedule at the backup's store, unless this mesh has the store that it names.
-    pub(super) fn adopt_store(&self, deploy: &mut Deploy, backup: &BackupView) {
+    pub(crate) fn adopt_store(&self, deploy: &mut Deploy, backup: &BackupView) {
         if let Some(schedule) = &mut deploy.options.host.backup
             && (backup.other_mesh || self.store(Some(&schedule.store)).is_err())
         {
@@ -44,7 +44,7 @@ impl Backups {
     }
 
     /// Gives a backup's deployment the settings of the container that it replaces, or else those that the backup has recorded.
-    pub(super) async fn carry_lasting(
+    pub(crate) async fn carry_lasting(
         &self,
         state: &State,
         deploy: &mut Deploy,

@@ -8,39 +8,28 @@
 //! Invariant: a store's location and secrets are in no record and on no command line.
 
 mod blocks;
-mod caller;
 mod capture;
-mod catalog;
+pub mod catalog;
 mod check;
-pub mod checkpoint_file;
 mod create;
 mod download;
 mod images;
 pub(crate) mod lasting;
-mod lineage;
+pub mod lineage;
 mod location;
 mod locks;
 pub mod manifest;
-mod naming;
+pub mod naming;
 mod own_disk;
-mod project;
 mod restic;
-mod restore;
-mod restore_checks;
-mod restore_plan;
-mod resume;
 mod retention;
 mod schedule;
-mod selection;
+pub mod selection;
 mod setback;
 mod sharing;
 mod status;
 mod stores;
-mod surroundings;
-mod verify;
-mod volume_backup;
-mod volume_plan;
-mod volume_restore;
+pub mod surroundings;
 
 use std::collections::BTreeMap;
 use std::fs::DirBuilder;
@@ -83,7 +72,7 @@ pub(super) struct Backups {
     readers: tokio::sync::Semaphore,
     pub fleet_specs: std::sync::OnceLock<surroundings::FleetSpecs>,
     /// The names of the scratch copies whose verification is running.
-    verifying: watch::Sender<std::collections::BTreeSet<String>>,
+    pub verifying: watch::Sender<std::collections::BTreeSet<String>>,
     writers: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<Writer>>>>,
     locks: Mutex<BTreeMap<String, Arc<Mutex<locks::SeenLocks>>>>,
     /// The time of the last `godwit backup rm`, which may have made room.
@@ -95,7 +84,7 @@ pub(super) struct Backups {
 
 /// The right to write into a store. A site takes one backup at a time for each, which bounds the copies on its disk.
 #[derive(Default)]
-struct Writer {
+pub(super) struct Writer {
     /// Whether this process's last backup has ended in order, and so has left no lock.
     is_clean: bool,
 }
@@ -159,7 +148,7 @@ impl Backups {
         this
     }
 
-    async fn writer(&self, store: &str) -> OwnedMutexGuard<Writer> {
+    pub async fn writer(&self, store: &str) -> OwnedMutexGuard<Writer> {
         let writer = Arc::clone(self.writers.lock().entry(store.to_owned()).or_default());
         writer.lock_owned().await
     }
@@ -169,7 +158,7 @@ impl Backups {
 pub(super) struct Scratch(pub PathBuf);
 
 impl Scratch {
-    fn new(context: &SiteContext) -> Result<Self, ApiProblem> {
+    pub fn new(context: &SiteContext) -> Result<Self, ApiProblem> {
         let path = context.config.data_dir.join(UPLOADS).join(format!("backup-{:08x}", rand::random::<u32>()));
         Self::create(&path).and_then(|()| std::path::absolute(&path)).map(Self).map_err(local)
     }

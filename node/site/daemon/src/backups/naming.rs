@@ -40,12 +40,12 @@ impl Backups {
 
 impl Found {
     /// Whether 0.3.0 took it, whose tags name no project, fleet or volume.
-    pub(super) fn is_untagged(&self) -> bool {
+    pub(crate) fn is_untagged(&self) -> bool {
         self.data_digest.is_none() && !self.view.containers.is_empty()
     }
 
     /// Another of a name's backups, which are given oldest first, that may be meant instead of this newest one, and the reason.
-    pub(super) fn rival<'a>(&self, named: &[&'a Self], now: Time) -> Option<(&'a Self, &'static str)> {
+    pub(crate) fn rival<'a>(&self, named: &[&'a Self], now: Time) -> Option<(&'a Self, &'static str)> {
         let last = |wanted: &dyn Fn(&Self) -> bool| named.iter().copied().rfind(|one| wanted(one));
         let timely = last(&|one| !one.is_postdated(now)).filter(|_| self.is_postdated(now));
         // A mesh that has succeeded another began after that one's last backup. A drill's copy ran beside the original.
@@ -80,7 +80,7 @@ fn other_meaning(view: &BackupView, name: &str) -> Option<ApiProblem> {
 }
 
 /// Whether two backups have a container of the same name.
-pub(super) fn overlap(one: &BackupView, other: &BackupView) -> bool {
+pub(crate) fn overlap(one: &BackupView, other: &BackupView) -> bool {
     one.containers.iter().any(|name| other.containers.contains(name))
 }
 
@@ -131,7 +131,7 @@ pub(super) fn newest_of_each<'a>(
     heads
 }
 
-pub(super) fn summaries(views: &[&BackupView]) -> String {
+pub(crate) fn summaries(views: &[&BackupView]) -> String {
     Vec::from_iter(views.iter().copied().take(LISTED_MAX).map(summary)).join("; ")
 }
 

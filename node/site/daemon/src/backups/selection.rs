@@ -10,7 +10,7 @@ use godwit_protocol::volume::is_read_only_copy;
 use super::naming::{newest_of_each, overlap, summaries};
 
 /// The backups of a project or a fleet, with the untagged ones that may be its own.
-pub(super) struct Candidates<'a> {
+pub(crate) struct Candidates<'a> {
     /// The oldest first.
     pub backups: &'a [&'a BackupView],
     /// How many of them are not after `--until`.
@@ -22,7 +22,7 @@ pub(super) struct Candidates<'a> {
 
 /// The backups to restore, each as its index in the list from which it was chosen.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Selection {
+pub(crate) struct Selection {
     /// Single containers and groups. Those with volumes come first, because the others usually depend on them.
     pub singles: Vec<usize>,
     /// The members of each fleet, the newest backup first.
@@ -34,7 +34,7 @@ pub(super) struct Selection {
 }
 
 /// The names by which a project lists a backup's containers.
-pub(super) fn services_of(backup: &BackupView) -> &[String] {
+pub(crate) fn services_of(backup: &BackupView) -> &[String] {
     if backup.fleet.is_some() { backup.fleet.as_slice() } else { &backup.containers }
 }
 
@@ -44,7 +44,7 @@ fn is_untagged(backup: &BackupView) -> bool {
 }
 
 /// Whether a backup has a container with a service's name, or with a name that a member of such a fleet would have.
-pub(super) fn is_named_after(backup: &BackupView, services: &BTreeSet<String>) -> bool {
+pub(crate) fn is_named_after(backup: &BackupView, services: &BTreeSet<String>) -> bool {
     backup
         .containers
         .iter()

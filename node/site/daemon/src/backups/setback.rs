@@ -6,7 +6,7 @@ use super::restic;
 
 /// The kind of a failure, which decides when the work is tried again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Setback {
+pub(crate) enum Setback {
     /// A conflict that passes by itself, such as a handoff or another site's lock.
     Busy,
     /// The store is full.
@@ -17,7 +17,7 @@ pub(super) enum Setback {
 }
 
 /// A failed attempt.
-pub(super) struct Stopped {
+pub(crate) struct Stopped {
     pub setback: Setback,
     pub problem: ApiProblem,
 }

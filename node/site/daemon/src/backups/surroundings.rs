@@ -59,13 +59,13 @@ fn project_of(attributes: &Attributes) -> Option<String> {
 }
 
 /// The services of a container's project.
-pub(super) fn services(state: &State, container: &ContainerId) -> BTreeSet<String> {
+pub(crate) fn services(state: &State, container: &ContainerId) -> BTreeSet<String> {
     let project = project_of(state.container_attributes(container));
     project.map(|name| services_in(state, &name, state.home(container).as_ref())).unwrap_or_default()
 }
 
 /// The names of a project's fleets and single containers.
-pub(super) fn services_in(state: &State, project: &str, home: Option<&Home>) -> BTreeSet<String> {
+pub(crate) fn services_in(state: &State, project: &str, home: Option<&Home>) -> BTreeSet<String> {
     let is_own = |attributes: &Attributes, its_home: Option<&Home>| {
         project_of(attributes).as_deref() == Some(project) && State::name_scope(its_home) == State::name_scope(home)
     };
@@ -77,7 +77,7 @@ pub(super) fn services_in(state: &State, project: &str, home: Option<&Home>) -> 
 }
 
 impl Backups {
-    pub(super) async fn surroundings(&self, state: &State, container: &ContainerId) -> Surroundings {
+    pub(crate) async fn surroundings(&self, state: &State, container: &ContainerId) -> Surroundings {
         let fleet = self.fleet_request(state, container).await;
         Surroundings { services: services(state, container), fleet, revision: MemberRevision::of(state, container) }
     }

@@ -6,9 +6,7 @@ use godwit_api::acting;
 use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::operation::{Local, Operation, Scope};
 use godwit_api::view::FileAction;
-use godwit_containers::admission::Refusal;
 use godwit_protocol::ContainerId;
-use serde::Serialize;
 use tokio::sync::mpsc;
 
 use super::{Commands, authority};
@@ -16,6 +14,7 @@ use crate::admission::{Principal, Way};
 use crate::gate;
 use crate::images::StoredImages;
 use crate::lifecycle::{Destination, Loss};
+use crate::problem::privileged;
 use crate::reads::Reception;
 use crate::remote::Execution;
 use crate::remote::wire::Frame;
@@ -54,7 +53,7 @@ impl Commands {
             match &mut last {
                 Ok(Frame::Answer { height, .. }) => *height = self.context.ledger.borrow().height().0,
                 // A session ends without an answer, which carries the height.
-                Ok(Frame::Exec(_)) => drop(out.send(self.answer(Ok(()))?).await),
+                Ok(Frame::Exec(_)) => drop(out.send(self.remote.answer(Ok(()))?).await),
                 _ => {}
             }
         }
@@ -79,47 +78,52 @@ impl Commands {
         }
         let named = container.ok_or_else(|| ApiProblem::new(Kind::Invalid, "the command names no container"));
         match operation {
-            Operation::Sleep => self.answer(self.lifecycle.sleep(named?).await),
-            Operation::Wake => self.answer(self.lifecycle.wake(named?).await),
-            Operation::Start => self.answer(self.lifecycle.start(named?).await),
-            Operation::Stop => self.answer(self.lifecycle.stop(named?).await),
+            Operation::Sleep => self.remote.answer(self.lifecycle.sleep(named?).await),
+            Operation::Wake => self.remote.answer(self.lifecycle.wake(named?).await),
+            Operation::Start => self.remote.answer(self.lifecycle.start(named?).await),
+            Operation::Stop => self.remote.answer(self.lifecycle.stop(named?).await),
             Operation::Remove { force } => {
                 // A site that is cut off commits the removal only later, and may deploy the next container before that.
                 let (container, state) = (named?, self.context.ledger.borrow().clone());
                 predecessors::remember(&self.context, &state, &container);
-                self.answer(self.lifecycle.remove(container, force).await)
+                self.remote.answer(self.lifecycle.remove(container, force).await)
             }
-            Operation::Migrate { prefer, force } => {
-                self.answer(self.lifecycle.migrate(named?, Destination::Best { prefer }, Loss::of_force(force)).await)
-            }
+            Operation::Migrate { prefer, force } => self
+                .remote
+                .answer(self.lifecycle.migrate(named?, Destination::Best { prefer }, Loss::of_force(force)).await),
             Operation::MigrateTo { site, force } => {
-                self.answer(self.lifecycle.migrate(named?, Destination::Only(site), Loss::of_force(force)).await)
+                self.remote.answer(self.lifecycle.migrate(named?, Destination::Only(site), Loss::of_force(force)).await)
             }
             Operation::MigrateRestarting { prefer, to } => {
                 let destination = to.map_or(Destination::Best { prefer }, Destination::Only);
-                self.answer(self.lifecycle.migrate(named?, destination, Loss::Memory).await)
+                self.remote.answer(self.lifecycle.migrate(named?, destination, Loss::Memory).await)
             }
-            Operation::Bind { add, remove } => self.answer(self.bind(named?, add, remove).await),
+            Operation::Bind { add, remove } => self.remote.answer(self.bind(named?, add, remove).await),
             Operation::Protect { on_site_loss, every } => {
-                self.answer(self.protector.protect(named?, on_site_loss, every).await)
+                self.remote.answer(self.protector.protect(named?, on_site_loss, every).await)
             }
             Operation::Vehicle(client) => {
-                self.answer(self.event_loop.core(move |core| Reception::of(core, &named?, &client)).await?)
+                self.remote.answer(self.event_loop.core(move |core| Reception::of(core, &named?, &client)).await?)
             }
-            Operation::Restart => self.answer(self.lifecycle.restart(named?).await),
+            Operation::Restart => self.remote.answer(self.lifecycle.restart(named?).await),
             Operation::Revise(order) => {
-                Box::pin(self.revise_here(named?, *order, Way::Update(principal), (sender, nonce, &out))).await
+                Box::pin(self.revisions.revise_here(named?, *order, Way::Update(principal), (sender, nonce, &out)))
+                    .await
             }
-            Operation::CancelUpdate => self.answer(self.cancel_update(named?).await),
-            Operation::Specification(id, number) => self.answer(self.specification(id, number, sender).await),
-            Operation::LendImage(id, image) => self.lend_image(id, image, (sender, nonce, &out)).await,
-            Operation::PodReport => self.answer(self.lifecycle.pod_report(named?).await),
-            Operation::TerminatePod { grace_s } => self.answer(self.lifecycle.terminate_pod(named?, grace_s).await),
-            Operation::Stats => self.answer(self.usage_here(named?).await),
-            Operation::Transfer => self.answer(self.transfer_here(named?).await),
-            Operation::Runs => self.answer(self.lifecycle.job_view(named?).await),
-            Operation::Check { inventory } => self.answer(self.check_here(named?, inventory).await),
-            Operation::Inspect => self.answer(self.inspect_here(named?).await),
+            Operation::CancelUpdate => self.remote.answer(self.revisions.cancel_update(named?).await),
+            Operation::Specification(id, number) => {
+                self.remote.answer(self.revisions.specification(id, number, sender).await)
+            }
+            Operation::LendImage(id, image) => self.revisions.lend_image(id, image, (sender, nonce, &out)).await,
+            Operation::PodReport => self.remote.answer(self.lifecycle.pod_report(named?).await),
+            Operation::TerminatePod { grace_s } => {
+                self.remote.answer(self.lifecycle.terminate_pod(named?, grace_s).await)
+            }
+            Operation::Stats => self.remote.answer(self.usage_here(named?).await),
+            Operation::Transfer => self.remote.answer(self.transfer_here(named?).await),
+            Operation::Runs => self.remote.answer(self.lifecycle.job_view(named?).await),
+            Operation::Check { inventory } => self.remote.answer(self.check_here(named?, inventory).await),
+            Operation::Inspect => self.remote.answer(self.inspect_here(named?).await),
             Operation::Logs { tail } => self.send_log(named?, tail, false, &out).await,
             Operation::Follow { tail, after } => self.send_followed_log(named?, tail, after, false, &out).await,
             Operation::TimedLogs { follow: false, tail, .. } => self.send_log(named?, tail, true, &out).await,
@@ -127,81 +131,85 @@ impl Commands {
             Operation::Exec(exec) => self.run_exec(named?, *exec, inputs, &out).await,
             Operation::Copy(volume, action) => self.copy_here(named?, (volume, action), inputs, &out).await,
             Operation::CopyKept(of, name, action) => self.copy_kept(of, (name, action), inputs, &out).await,
-            Operation::Deploy { deploy, image } => {
-                self.answer(self.deploy_here(*deploy, Way::Deploy(principal), image, sender, nonce, &out).await)
-            }
+            Operation::Deploy { deploy, image } => self.remote.answer(
+                self.deployments.deploy_here(*deploy, Way::Deploy(principal), image, sender, nonce, &out).await,
+            ),
             Operation::Admit(deploy) => {
                 let in_docker = self.leaving_docker(&deploy, &principal).await;
-                self.admit_here(&deploy, Way::Check(principal), &in_docker).await?;
-                self.answer(self.check_pull_policy(&deploy).await)
+                self.deployments.admit_here(&deploy, Way::Check(principal), &in_docker).await?;
+                self.remote.answer(self.deployments.check_pull_policy(&deploy).await)
             }
-            Operation::DockerVolume(name) => self.answer(self.docker_volume(&name).await),
-            Operation::Fleet(question) => Box::pin(self.answer_about_fleets(question, (sender, nonce, &out))).await,
-            Operation::ImageBuilt(image) => self.answer(self.tell_build_time(image).await),
-            Operation::VehicleRules => self.answer(Ok(self.gateway.client_rules())),
-            Operation::Mandate => self.answer(Ok(self.context.mandate())),
+            Operation::DockerVolume(name) => self.remote.answer(self.docker_volume(&name).await),
+            Operation::Fleet(question) => {
+                Box::pin(self.fleets.answer_about_fleets(question, (sender, nonce, &out))).await
+            }
+            Operation::ImageBuilt(image) => self.remote.answer(self.revisions.tell_build_time(image).await),
+            Operation::VehicleRules => self.remote.answer(Ok(self.gateway.client_rules())),
+            Operation::Mandate => self.remote.answer(Ok(self.context.mandate())),
             Operation::Drain { on } => self.answer_drain(self.lifecycle.drain(on).await),
             Operation::DrainBy(deadline) => self.answer_drain(self.lifecycle.drain_by(deadline).await),
-            Operation::DrainReport => self.answer(self.lifecycle.drain_report().await),
-            Operation::Usage(container) => self.answer(Ok(self.reads.usage.container(&container))),
-            Operation::Resolve(image) => self.answer(self.resolve_here(image.as_str(), principal.is_tenant()).await),
+            Operation::DrainReport => self.remote.answer(self.lifecycle.drain_report().await),
+            Operation::Usage(container) => self.remote.answer(Ok(self.reads.usage.container(&container))),
+            Operation::Resolve(image) => {
+                self.remote.answer(self.deployments.resolve_here(image.as_str(), principal.is_tenant()).await)
+            }
             Operation::Images(tenant, action) => {
                 let (tenant, is_local) = (tenant.as_ref().map(|name| name.as_str()), sender == self.context.me);
-                self.answer(StoredImages { context: &self.context, tenant, is_local }.act(action).await)
+                self.remote.answer(StoredImages { context: &self.context, tenant, is_local }.act(action).await)
             }
             Operation::DiskUse => {
-                self.answer(Ok(self.context.disk.usage(self.context.name_of(&self.context.me)).await))
+                self.remote.answer(Ok(self.context.disk.usage(self.context.name_of(&self.context.me)).await))
             }
             Operation::SetAside(action) => Box::pin(self.act_on_set_aside((action, principal), inputs, &out)).await,
-            Operation::Serve(serve) => self.answer(Arc::clone(&self.services).host_request(serve).await),
-            Operation::Volumes(of) => self.answer(self.volumes.names_here(&of).await),
-            Operation::Predecessors(of) => self.answer(Ok(self.volumes.predecessors_here(&of))),
-            Operation::RemoveVolume(of, name) => self.answer(self.volumes.remove(&of, &name).await),
+            Operation::Serve(serve) => self.remote.answer(Arc::clone(&self.services).host_request(serve).await),
+            Operation::Volumes(of) => self.remote.answer(self.volumes.names_here(&of).await),
+            Operation::Predecessors(of) => self.remote.answer(Ok(self.volumes.predecessors_here(&of))),
+            Operation::RemoveVolume(of, name) => self.remote.answer(self.volumes.remove(&of, &name).await),
             Operation::MoveVolume(of, name, to) => {
-                self.check_volume_unheld(&name)?;
-                self.answer(Box::pin(self.volumes.send((&of, &name), (to, principal.is_tenant()), Some(&out))).await)
+                self.fleets.check_volume_unheld(&name)?;
+                self.remote
+                    .answer(Box::pin(self.volumes.send((&of, &name), (to, principal.is_tenant()), Some(&out))).await)
             }
             Operation::ExpireVolume(entry, client, since) => {
-                self.answer(self.volumes.take_expiry(sender, entry, client, since).await)
+                self.remote.answer(self.volumes.take_expiry(sender, entry, client, since).await)
             }
             Operation::FetchVolume { entry, tenant, bytes } => {
-                self.answer(Box::pin(self.volumes.fetch(sender, (entry, tenant, bytes), &out)).await)
+                self.remote.answer(Box::pin(self.volumes.fetch(sender, (entry, tenant, bytes), &out)).await)
             }
-            Operation::RemainingVolumes => self.answer(self.volumes.remaining().await),
+            Operation::RemainingVolumes => self.remote.answer(self.volumes.remaining().await),
             Operation::Update(patch, tenancy) => {
-                self.answer(Box::pin(self.update(named?, *patch, tenancy.take()?)).await)
+                self.remote.answer(Box::pin(self.revisions.update(named?, *patch, tenancy.take()?)).await)
             }
             Operation::RollBack(to, tenancy) => {
-                self.answer(Box::pin(self.roll_back(named?, to, tenancy.take()?)).await)
+                self.remote.answer(Box::pin(self.revisions.roll_back(named?, to, tenancy.take()?)).await)
             }
-            Operation::Constrain(wanted) => self.answer(self.constrain(named?, *wanted, principal).await),
-            Operation::CreateBackup(request) => self.answer(self.create_backup_here(named?, request, &out).await),
-            Operation::BackUpVolume(of, name, store) => {
-                self.answer(self.back_up_volume_here((of, name), store, (sender, principal), &out).await)
+            Operation::Constrain(wanted) => self.remote.answer(self.constrain(named?, *wanted, principal).await),
+            Operation::CreateBackup(request) => {
+                self.remote.answer(self.backup_commands.create_backup_here(named?, request, &out).await)
             }
+            Operation::BackUpVolume(of, name, store) => self
+                .remote
+                .answer(self.backup_commands.back_up_volume_here((of, name), store, (sender, principal), &out).await),
             Operation::RestoreBackup(tenant, request) => {
                 let by = (sender, principal, tenant.map(|name| name.to_string()));
-                self.answer(self.restore_here(*request, by, &out).await)
+                self.remote.answer(self.backup_commands.restore_here(*request, by, &out).await)
             }
-            Operation::ShareBackups(news, probe) => self.answer(Box::pin(self.backups.hear(sender, news, probe)).await),
+            Operation::ShareBackups(news, probe) => {
+                self.remote.answer(Box::pin(self.backups.hear(sender, news, probe)).await)
+            }
             Operation::BackUp { files_only } => {
                 Ok(Frame::File(Local::new(self.protector.back_up(named?, files_only, principal.is_tenant()).await?)))
             }
             Operation::Restore { backup, files_only } => {
-                self.answer(self.restore(backup.take()?, files_only, principal).await)
+                self.remote.answer(self.deployments.restore(backup.take()?, files_only, principal).await)
             }
         }
-    }
-
-    pub fn answer(&self, result: Result<impl Serialize, ApiProblem>) -> Result<Frame, ApiProblem> {
-        let value = serde_json::to_value(result?).map_err(|error| ApiProblem::failed(&error))?;
-        Ok(Frame::Answer { height: self.context.ledger.borrow().height().0, value })
     }
 
     /// Answers a change of the drain, which the kept volumes follow too.
     fn answer_drain(&self, left: Result<Vec<ContainerId>, ApiProblem>) -> Result<Frame, ApiProblem> {
         self.volumes.note_drain();
-        self.answer(left)
+        self.remote.answer(left)
     }
 
     fn is_elsewhere(&self, container: &ContainerId) -> bool {
@@ -285,10 +293,6 @@ fn way_into(operation: &Operation, by: &Principal) -> Option<Way> {
         | Operation::CopyKept(..)
         | Operation::RemoveVolume(..) => None,
     }
-}
-
-pub(crate) fn privileged(refusal: Refusal) -> ApiProblem {
-    Refusal { problem: format!("{}, which the container or its group has", refusal.problem), ..refusal }.into()
 }
 
 /// Whether an operation works beside an open offer, and leaves it alone.

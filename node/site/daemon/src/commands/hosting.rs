@@ -35,7 +35,7 @@ impl Commands {
     }
 
     pub async fn change_hosting(self: Arc<Self>, change: HostingChange) -> Result<HostingView, ApiProblem> {
-        self.await_declaration().await;
+        self.context.await_declaration().await;
         let (turn, state) = (self.binding.lock().await, self.context.ledger.borrow().clone());
         let key = self.context.operator.key.as_ref().ok_or_else(|| {
             ApiProblem::new(Kind::Conflict, "only the operator key changes agreements, and this site lacks it")

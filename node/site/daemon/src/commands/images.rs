@@ -28,7 +28,7 @@ impl Commands {
     ) -> Result<StoredImageList, ApiProblem> {
         let (mut list, me) = (StoredImageList::default(), self.context.me);
         if let ImageSites::One(name) = sites {
-            let site = name.map_or(Ok(me), |name| self.site_named(&name))?;
+            let site = name.map_or(Ok(me), |name| self.context.site_named(&name))?;
             list.sites.push(self.images_at(site, &action, &caller).await?);
             return Ok(list);
         }

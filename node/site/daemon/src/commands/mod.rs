@@ -11,12 +11,10 @@ mod authority;
 mod client_tokens;
 mod clients;
 mod copy;
-mod deploy;
 mod docker_projects;
 mod docker_volumes;
 mod exec;
-pub(crate) mod execute;
-mod host;
+mod execute;
 mod hosting;
 mod images;
 mod inherited;
@@ -25,27 +23,29 @@ mod lines;
 mod logs;
 mod moving;
 mod provider;
-mod pull_policy;
 mod set_aside;
 mod trust;
-mod volumes;
 
 use std::sync::Arc;
 
 pub(super) use exec::ExecSessions;
 
+use super::backup_commands::BackupCommands;
 use super::backups::Backups;
 use super::context::SiteContext;
+use super::deployments::Deployments;
 use super::failover::Protector;
-use super::handoff::ImageTransfers;
+use super::fleets::Fleets;
 use super::lifecycle::Lifecycle;
 use super::loop_core::LoopHandle;
 use super::reads::Reads;
+use super::reboot::Reboots;
 use super::remote::Remote;
+use super::revisions::Revisions;
 use super::services::Services;
 use super::volumes::Volumes;
 
-/// The handles with which commands are executed.
+/// The handles to which commands are dispatched, and the state of the commands that have no feature of their own.
 pub(super) struct Commands {
     pub context: Arc<SiteContext>,
     pub event_loop: LoopHandle<ExecSessions>,
@@ -64,8 +64,11 @@ pub(super) struct Commands {
     /// Held while the file of enrolment tokens changes.
     pub tokens: Arc<parking_lot::Mutex<()>>,
     pub gateway: godwit_access::gateway::Gateway,
-    pub images: ImageTransfers,
-    pub fleets: crate::fleets::FleetMemory,
+    pub deployments: Arc<Deployments>,
+    pub revisions: Arc<Revisions>,
+    pub fleets: Arc<Fleets>,
+    pub backup_commands: Arc<BackupCommands>,
+    pub reboots: Arc<Reboots>,
     /// Serialises changes of clients and of constraints. Their records replace a container's whole list, so concurrent
     /// updates would undo each other.
     pub binding: tokio::sync::Mutex<()>,

@@ -16,7 +16,7 @@ use crate::keeper::{Next, changes};
 
 impl Commands {
     pub async fn choose_provider(self: Arc<Self>, settings: Option<OidcSettings>) -> Result<(), ApiProblem> {
-        self.await_declaration().await;
+        self.context.await_declaration().await;
         let state = self.context.ledger.borrow().clone();
         let key = self.context.operator.key.as_ref().ok_or_else(|| {
             ApiProblem::new(

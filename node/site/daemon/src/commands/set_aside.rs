@@ -30,10 +30,10 @@ impl Commands {
         match action {
             SetAsideAction::List => {
                 let name = self.context.name_of(&self.context.me);
-                self.answer(self.as_user(by, move |all, visible| Ok(all.list(name, visible))).await)
+                self.remote.answer(self.as_user(by, move |all, visible| Ok(all.list(name, visible))).await)
             }
             SetAsideAction::Remove { item } => {
-                self.answer(self.as_user(by, move |all, visible| all.remove(&item, visible, user)).await)
+                self.remote.answer(self.as_user(by, move |all, visible| all.remove(&item, visible, user)).await)
             }
             SetAsideAction::Read { item, path } => {
                 let (directory, _hold) =

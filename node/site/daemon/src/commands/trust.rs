@@ -1,18 +1,12 @@
 //! Keeps this site's declaration in the ledger, changes containers' constraints, and acts on the operator's new keys.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use godwit_api::error::ApiProblem;
 use godwit_api::view::ConstraintsView;
 use godwit_config::storage::operator::Credentials;
-use godwit_ledger::state::State;
-use godwit_options::clock::now;
-use godwit_os::deadline::scaled;
-use godwit_protocol::bounded::List;
-use godwit_protocol::record::trust::{Declaration, Revocation, TrustChange};
-use godwit_protocol::{ContainerId, RecordId, Signed, lan};
-use tokio::time::timeout;
+use godwit_protocol::record::trust::{Revocation, TrustChange};
+use godwit_protocol::{ContainerId, RecordId, Signed};
 
 use super::Commands;
 use crate::admission::{Principal, Way};
@@ -20,9 +14,6 @@ use crate::constraints;
 use crate::keeper::{Next, Outcome, Retry, changes};
 use crate::loop_core::{Step, TICK};
 use crate::problem::unknown;
-
-/// The longest wait for this site's declaration, by a deployment that follows the site's start at once.
-const DECLARATION_WAIT: Duration = Duration::from_secs(5);
 
 impl Commands {
     /// Appends this site's declaration whenever the ledger's differs from it.
@@ -36,45 +27,21 @@ impl Commands {
     }
 
     async fn declare(self: &Arc<Self>) -> Outcome {
-        if self.undeclared(&self.context.ledger.borrow()).is_none() {
+        if self.context.undeclared(&self.context.ledger.borrow()).is_none() {
             return Ok(Next::Idle);
         }
         let this = Arc::clone(self);
         let submitted = self.event_loop.core(move |core| {
             core.check_awake()?;
-            this.undeclared(core.ledger.state()).map(|new| core.submit(TrustChange::Declare(new).into())).transpose()
+            this.context
+                .undeclared(core.ledger.state())
+                .map(|new| core.submit(TrustChange::Declare(new).into()))
+                .transpose()
         });
         if let Some(pending) = submitted.await?? {
             pending.committed().await?;
         }
         Ok(Next::After(TICK))
-    }
-
-    /// This site's declaration, if the ledger lacks it and would accept it.
-    fn undeclared(&self, state: &State) -> Option<Declaration> {
-        let context = &self.context;
-        let declaration = Declaration {
-            mandate: context.mandate().filter(|mandate| !state.is_void(mandate)),
-            labels: List::first(
-                context.config.labels.iter().cloned().chain(context.lans.borrow().0.iter().map(lan::label)),
-            ),
-            replaced: List::first(context.operator.replaced.iter().copied()),
-        };
-        let differs = *state.declaration(&context.me).unwrap_or(&Declaration::default()) != declaration;
-        (differs && state.records_operators() && state.is_eligible(&context.me)).then_some(declaration)
-    }
-
-    /// Waits a short time for the ledger to show this site's operator and labels. A site that is cut off from the other
-    /// validators waits only just after its start, when its connections may still come.
-    pub async fn await_declaration(&self) {
-        let (context, mut wait) = (&self.context, scaled(DECLARATION_WAIT));
-        let mut ledger = context.ledger.clone();
-        let mut validators = ledger.borrow().validators().to_vec();
-        validators.retain(|site| *site != context.me);
-        if !validators.is_empty() && validators.iter().all(|site| context.net.is_silent(site)) {
-            wait = wait.saturating_sub(Duration::from_millis(now().since(context.started).0));
-        }
-        drop(timeout(wait, ledger.wait_for(|state| self.undeclared(state).is_none())).await);
     }
 
     /// Replaces the given fields of a container's constraints. The container's owner need not be reachable.

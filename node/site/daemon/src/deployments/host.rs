@@ -17,7 +17,7 @@ use godwit_protocol::application::Naming;
 use godwit_protocol::bounded::List;
 use godwit_protocol::{ContainerId, Hash};
 
-use super::Commands;
+use super::Deployments;
 use crate::lifecycle::{group, resources};
 use crate::problem::engine;
 use crate::spec::engine_port;
@@ -28,7 +28,7 @@ const CHOSEN_PORTS: RangeInclusive<u16> = 20_000..=29_999;
 /// The most host ports that are tried for one port. Each try lists the engine's containers.
 const TRIES_MAX: usize = 128;
 
-impl Commands {
+impl Deployments {
     /// Refuses a deployment that needs something which this host lacks, or has given to another project or program.
     pub(super) async fn check_host(
         &self,

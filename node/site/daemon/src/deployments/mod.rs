@@ -3,6 +3,10 @@
 //! If the sender has an image of the given name and the addressee's architecture, exactly that image runs, and the addressee
 //! pulls the layers that it lacks as in a handoff. Otherwise the addressee resolves the name itself.
 
+mod host;
+mod pull_policy;
+mod withdrawal;
+
 use std::env::consts::ARCH;
 use std::sync::Arc;
 
@@ -11,7 +15,6 @@ use godwit_api::caller::Caller;
 use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::operation::{Operation, Target, unexpected};
 use godwit_api::request::Notice;
-use godwit_api::resolve::{Candidate, one};
 use godwit_api::view::{ConstraintsView, ContainerView, Deploy, DockerContainerView, ImageView, LoadImage};
 use godwit_containers::traits::{ImageOps, LifecycleOps};
 use godwit_options::NEVER_PULL;
@@ -24,19 +27,38 @@ use godwit_protocol::{ContainerId, Hash, ImageId, SiteId};
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::mpsc;
 
-use super::Commands;
 use crate::admission::{Principal, Way};
+use crate::backups::Backups;
 use crate::constraints;
 use crate::context::OwedProof;
+use crate::context::SiteContext;
 use crate::disk::{Account, GuestDisk};
+use crate::failover::Protector;
 use crate::failover::protection_for;
+use crate::handoff::ImageTransfers;
+use crate::lifecycle::Lifecycle;
 use crate::lifecycle::admission::{admit_deploy, check_options, check_site, check_spec};
 use crate::lifecycle::{Origin, group};
+use crate::loop_core::LoopHandle;
 use crate::loop_core::{Completion, LoopCore};
 use crate::problem::{engine, in_time, stopping, unknown};
+use crate::reads::Reads;
+use crate::remote::Remote;
 use crate::remote::wire::Frame;
 
-impl Commands {
+/// The handle of deployments, and of the steps that revisions, fleets and restores share with them.
+pub(super) struct Deployments {
+    pub context: Arc<SiteContext>,
+    pub event_loop: LoopHandle,
+    pub remote: Arc<Remote>,
+    pub lifecycle: Lifecycle,
+    pub protector: Arc<Protector>,
+    pub backups: Arc<Backups>,
+    pub reads: Reads,
+    pub images: ImageTransfers,
+}
+
+impl Deployments {
     /// Sends a deployment to its site, serves the image if that site lacks it, and returns the new container.
     pub async fn deploy(self: Arc<Self>, mut deploy: Deploy, caller: Caller) -> Result<ContainerView, ApiProblem> {
         let site = self.first_site(&mut deploy).await?;
@@ -70,12 +92,12 @@ impl Commands {
         loop {
             match frame {
                 Frame::ImageWanted => {
-                    self.progress(subject, "export the image".to_owned(), 0, 0);
+                    self.context.progress(subject, "export the image".to_owned(), 0, 0);
                     let (image, transfer) = sending.as_ref().ok_or_else(unexpected)?;
                     transfer.send(*image, site).await?;
                 }
                 Frame::Progress { done, total } => {
-                    self.progress(subject, format!("send the image to {name}"), done, total)
+                    self.context.progress(subject, format!("send the image to {name}"), done, total)
                 }
                 last => return self.remote.answer_in(last).await,
             }
@@ -147,7 +169,7 @@ impl Commands {
     }
 
     /// Deploys a container at this site from a backup.
-    pub(super) async fn restore(
+    pub async fn restore(
         &self,
         staged: StagedBackup,
         files_only: bool,
@@ -157,7 +179,7 @@ impl Commands {
         let deploy = staged.deploy.clone();
         constraints::of_deployment(&self.context, &deploy, &self.context.me)
             .map_err(|problem| problem.remedy("restore it at an allowed site, or with `--default-constraints`"))?;
-        let origin = Origin::Backup(Box::new(crate::backups::checkpoint_file::Restoration { staged, files_only }));
+        let origin = Origin::Backup(Box::new(crate::failover::checkpoint_file::Restoration { staged, files_only }));
         let container = self.lifecycle.deploy(deploy, Way::Backup(caller), origin, Attributes::default()).await?;
         self.reads.deployed(&container).await?.ok_or_else(|| unknown(&container))
     }
@@ -175,9 +197,9 @@ impl Commands {
         self.backups.choose_store(deploy, None)?;
         let wanted = constraints::with_defaults(&self.context, &deploy.constraints)?;
         if !wanted.is_empty() {
-            self.await_declaration().await;
+            self.context.await_declaration().await;
         }
-        let named = deploy.site.take().map(|name| self.site_named(&name)).transpose()?;
+        let named = deploy.site.take().map(|name| self.context.site_named(&name)).transpose()?;
         let site = match named.or(group::site_of(&self.context, deploy)?) {
             Some(site) => site,
             None if wanted.is_empty() || deploy.options.pod.is_some() => self.context.me,
@@ -188,25 +210,14 @@ impl Commands {
         Ok(site)
     }
 
-    pub fn site_named(&self, name: &str) -> Result<SiteId, ApiProblem> {
-        let state = self.context.ledger.borrow();
-        let sites: Vec<_> =
-            state.members().map(|member| Candidate { id: member.site, name: member.name.to_string() }).collect();
-        one("site", name, &sites)
-    }
-
     /// This site's image of that name. An engine that fails counts as having none, so a site without one can deploy elsewhere.
     pub async fn own_image(&self, reference: String) -> Option<ImageId> {
         let runtime = Arc::clone(&self.context.runtime);
         in_time(async move { runtime.image_named(reference).await }).await?.ok()?
     }
 
-    pub fn progress(&self, subject: &str, task: String, done: u64, total: u64) {
-        drop(self.context.notices.send(Notice::Progress { subject: subject.to_owned(), task, done, total }));
-    }
-
     /// Deploys a container at this site, after fetching the sender's image if that has this site's architecture.
-    pub(super) async fn deploy_here(
+    pub async fn deploy_here(
         &self,
         deploy: Deploy,
         way: Way,

@@ -11,13 +11,13 @@ use godwit_options::NEVER_PULL;
 use godwit_options::clock::now;
 use godwit_protocol::ImageId;
 
-use super::Commands;
+use super::Deployments;
 use crate::admission::Way;
 use crate::disk::{Account, GuestDisk};
 use crate::images::is_tenants_own;
 use crate::problem::engine;
 
-impl Commands {
+impl Deployments {
     /// Pulls an image, unless its last pull is recent. The site knows no such time for an image of the host's owner.
     pub async fn refresh_image(self: Arc<Self>, pull: PullImage) -> Result<ImageView, ApiProblem> {
         let (runtime, name) = (&self.context.runtime, pull.image.to_string());
@@ -63,7 +63,7 @@ impl Commands {
     }
 
     /// Finds or pulls an image for another site's check, or for its search for this architecture's variant.
-    pub(super) async fn resolve_here(&self, reference: &str, is_tenants: bool) -> Result<ImageId, ApiProblem> {
+    pub async fn resolve_here(&self, reference: &str, is_tenants: bool) -> Result<ImageId, ApiProblem> {
         let (context, name) = (&self.context, reference.to_owned());
         if !is_tenants || !self.must_be_public(reference) {
             return context.disk.pull_for_check(name).await;

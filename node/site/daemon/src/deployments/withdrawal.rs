@@ -16,7 +16,7 @@ use godwit_protocol::fleet::Rule;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
-use super::Commands;
+use super::Deployments;
 
 /// The longest wait for a site to confirm that it follows the ledger.
 const CONFIRMATION: Duration = Duration::from_secs(5);
@@ -27,9 +27,9 @@ const IN_FLIGHT: Duration = Duration::from_secs(1);
 /// The interval at which the open connections are counted. Each count reads the whole conntrack table.
 const POLL: Duration = Duration::from_millis(500);
 
-impl Commands {
+impl Deployments {
     /// Waits until a container that is out of service has no clients, or for its grace period.
-    pub(crate) async fn withdraw(&self, container: ContainerId) {
+    pub async fn withdraw(&self, container: ContainerId) {
         let (context, state, caller) = (&self.context, self.context.ledger.borrow().clone(), &Caller::local());
         let (Some(known), Ok(State::Running)) = (state.container(&container), context.runtime.state(container).await)
         else {
@@ -59,7 +59,7 @@ impl Commands {
     }
 
     /// Withdraws, stops and removes a container. The stop comes first, because a retired container has no route for its last answers.
-    pub(crate) async fn dismiss(&self, container: ContainerId) -> Result<(), ApiProblem> {
+    pub async fn dismiss(&self, container: ContainerId) -> Result<(), ApiProblem> {
         self.withdraw(container).await;
         // The removal reports what is wrong, and also ends a container that the engine has lost.
         drop(self.lifecycle.stop(container).await);

@@ -5,6 +5,7 @@
 //!
 //! The state machine knows a group by its leader. Each member has its own fence, with the leader's lease and epoch.
 
+pub mod checkpoint_file;
 mod copy;
 mod deadline;
 mod evict;

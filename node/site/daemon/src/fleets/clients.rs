@@ -14,7 +14,7 @@ use godwit_protocol::fleet::Rule;
 use godwit_protocol::{ContainerId, container};
 use tracing::{info, warn};
 
-use crate::commands::Commands;
+use super::Fleets;
 use crate::volumes::expiry::{Expiring, ExpiryNote};
 
 pub(super) fn selection(rule: Rule, labels: &[String]) -> Result<List<Requirement, MAX_REQUIREMENTS>, ApiProblem> {
@@ -40,7 +40,7 @@ pub(super) fn adapt(deploy: &mut Deploy) -> Result<(), ApiProblem> {
     Ok(())
 }
 
-impl Commands {
+impl Fleets {
     /// Starts the time for which a member's volumes are kept, if its client is no longer enrolled. Precedes its removal.
     pub(super) async fn note_left_volumes(&self, fleet: &Fleet, member: ContainerId) -> Result<(), ApiProblem> {
         let state = self.context.ledger.borrow().clone();

@@ -25,24 +25,24 @@ use godwit_protocol::fleet::{FleetSlot, OnFailure, Rule, Slot, Terms};
 use godwit_protocol::record::fleet::{Definition, FleetChange, Release, Target};
 use godwit_protocol::{FleetId, Hash, ImageId};
 
-use super::Commands;
+use super::Fleets;
 use super::lasting::rollback_target;
 use super::spec::{FleetSpec, start_first_obstacle};
 use crate::admission::{Principal, Way};
-use crate::commands::execute::privileged;
 use crate::constraints;
 use crate::failover::protection_for;
+use crate::lifecycle::updates::attributes::refused;
 use crate::lifecycle::{admission, first_attributes};
 use crate::ports::PublishedPorts;
 use crate::problem::engine;
+use crate::problem::privileged;
+use crate::revisions::FURTHER_BACK;
+use crate::revisions::changes::{Changes, RECREATIONS, RESTARTS, check_fixed};
 use crate::spec::{Assigned, split};
-use crate::updates::attributes::refused;
-use crate::updates::revise::FURTHER_BACK;
-use crate::updates::revise::changes::{Changes, RECREATIONS, RESTARTS, check_fixed};
 
 /// A request with the state against which it is judged.
 struct Drafting {
-    site: Arc<Commands>,
+    site: Arc<Fleets>,
     state: State,
     id: FleetId,
     old: Option<Fleet>,
@@ -64,7 +64,7 @@ fn invalid(error: &str) -> ApiProblem {
     ApiProblem::new(Kind::Invalid, error)
 }
 
-impl Commands {
+impl Fleets {
     /// Changes a fleet, or creates one.
     pub async fn change_fleet(
         self: Arc<Self>,
@@ -83,7 +83,7 @@ impl Commands {
         tenancy: Tenancy,
         restored: Option<ImageId>,
     ) -> Result<FleetChanged, ApiProblem> {
-        self.await_declaration().await;
+        self.context.await_declaration().await;
         let state = self.event_loop.core(|core| core.check_awake().map(|()| core.ledger.state().clone())).await??;
         let old = id.map(|id| self.fleet(&id)).transpose()?;
         if !old
@@ -309,7 +309,7 @@ impl Drafting {
             .zip(present.as_ref())
             .map(|(old, spec)| (old.target().release.image.id, spec.architecture.clone()));
         if let (Some((image, _)), None) = (&kept, self.restored) {
-            notes.extend(self.site.pass_over_stale_tag(&mut draft, *image).await?);
+            notes.extend(self.site.revisions.pass_over_stale_tag(&mut draft, *image).await?);
         }
         let (image, architecture) = self.choose_image(&draft, kept.clone()).await?;
         if present.is_some() {
@@ -373,7 +373,7 @@ impl Drafting {
         {
             network.entry_sites = vec![ALL_SITES.to_owned()];
         }
-        if network.entry_sites.is_empty() { Ok(deploy) } else { self.site.choose_ports(deploy, &[]).await }
+        if network.entry_sites.is_empty() { Ok(deploy) } else { self.site.deployments.choose_ports(deploy, &[]).await }
     }
 
     /// The image and its architecture. `kept` is that of the present revision.
@@ -391,7 +391,7 @@ impl Drafting {
             // A dry run that skips the image.
             (ImageWish::Present, None) => ImageId([0; 32]),
             (ImageWish::Refreshed, Some(kept)) => {
-                match site.own_image_for(&self.tenancy.caller, reference).await.filter(|_| kept.1 == ARCH) {
+                match site.deployments.own_image_for(&self.tenancy.caller, reference).await.filter(|_| kept.1 == ARCH) {
                     Some(own) => own,
                     None => return Ok(kept),
                 }
@@ -399,9 +399,9 @@ impl Drafting {
             (ImageWish::Pulled, _) => site.context.runtime.pull_image(reference).await.map_err(engine)?,
             _ => {
                 let guest = site.context.disk.guest_at(Some(&site.context.home(draft.deploy.tenant.clone())));
-                match site.own_image_for(&self.tenancy.caller, reference).await {
+                match site.deployments.own_image_for(&self.tenancy.caller, reference).await {
                     Some(own) => own,
-                    None => site.pull_named(&draft.deploy, &self.way(), guest.as_ref()).await?,
+                    None => site.revisions.pull_named(&draft.deploy, &self.way(), guest.as_ref()).await?,
                 }
             }
         };

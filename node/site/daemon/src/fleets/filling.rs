@@ -13,10 +13,10 @@ use godwit_protocol::fleet::Slot;
 use godwit_protocol::record::fleet::FleetChange;
 
 use super::spec::FleetSpec;
-use super::{Commands, Setback};
+use super::{Fleets, Setback};
 use crate::admission::Way;
+use crate::lifecycle::updates::attributes::refused;
 use crate::snapshot::vacancies::SlotVolumes;
-use crate::updates::attributes::refused;
 
 const REFILL_POLL: Duration = Duration::from_millis(100);
 
@@ -25,7 +25,7 @@ pub(super) fn is_bound_vacancy(fleet: &Fleet, slot: &Slot) -> bool {
     !matches!(slot, Slot::Replica(_)) && fleet.members_in(slot).next().is_none()
 }
 
-impl Commands {
+impl Fleets {
     pub(super) async fn claim_vacancy(
         self: &Arc<Self>,
         fleet: &Fleet,
@@ -52,7 +52,7 @@ impl Commands {
         let wanted = SlotVolumes::of(&state, fleet, slot, revision).to_fetch(&me, |_| true).map_err(cannot())?;
         for kept in wanted {
             let (tenant, name) = (fleet.home().tenant.clone(), kept.name().to_owned());
-            let moving = Arc::clone(self).move_volume(tenant, (kept.entry.site, me), name, Caller::local());
+            let moving = Arc::clone(&self.volumes).move_volume(tenant, (kept.entry.site, me), name, Caller::local());
             Box::pin(moving).await.map_err(cannot())?;
         }
         Ok(())
@@ -110,7 +110,7 @@ impl Commands {
             self.fetch_replicas_volumes(fleet, slot, revision).await?;
         }
         let created = async {
-            let deploy = self.fit_to_host(spec.member(slot)).await?;
+            let deploy = self.deployments.fit_to_host(spec.member(slot)).await?;
             self.lifecycle.deploy_member(deploy, way, image, self.slot_attributes(fleet, slot, revision)?).await
         };
         created.await.map(drop).map_err(Setback::of("the site cannot start the container"))

@@ -8,7 +8,7 @@ use godwit_protocol::FleetId;
 use godwit_protocol::fleet::Slot;
 use parking_lot::Mutex;
 
-use super::Commands;
+use super::Fleets;
 use crate::snapshot::vacancies::SlotVolumes;
 
 #[derive(Default)]
@@ -33,24 +33,24 @@ fn held() -> ApiProblem {
     ApiProblem::new(Kind::Conflict, "the member's volumes are being restored").remedy("try again after that restore")
 }
 
-impl Commands {
-    pub(crate) fn hold_slot(&self, fleet: FleetId, slot: Slot) -> Result<SlotHold, ApiProblem> {
-        let is_new = self.fleets.holds.lock().slots.insert((fleet, slot.clone()));
-        is_new.then(|| SlotHold(Arc::clone(&self.fleets.holds), (fleet, slot))).ok_or_else(held)
+impl Fleets {
+    pub fn hold_slot(&self, fleet: FleetId, slot: Slot) -> Result<SlotHold, ApiProblem> {
+        let is_new = self.memory.holds.lock().slots.insert((fleet, slot.clone()));
+        is_new.then(|| SlotHold(Arc::clone(&self.memory.holds), (fleet, slot))).ok_or_else(held)
     }
 
     pub(super) fn is_slot_held(&self, fleet: FleetId, slot: &Slot) -> bool {
-        self.fleets.holds.lock().slots.contains(&(fleet, slot.clone()))
+        self.memory.holds.lock().slots.contains(&(fleet, slot.clone()))
     }
 
     /// Refuses the move of a held slot's volume.
-    pub(crate) fn check_volume_unheld(&self, name: &String) -> Result<(), ApiProblem> {
+    pub fn check_volume_unheld(&self, name: &String) -> Result<(), ApiProblem> {
         let state = self.context.ledger.borrow().clone();
         let has_it = |(fleet, slot): &(FleetId, Slot)| {
             state
                 .fleet(fleet)
                 .is_some_and(|its| SlotVolumes::of(&state, its, slot, its.revision_to_fill()).names.contains(name))
         };
-        if self.fleets.holds.lock().slots.iter().any(has_it) { Err(held()) } else { Ok(()) }
+        if self.memory.holds.lock().slots.iter().any(has_it) { Err(held()) } else { Ok(()) }
     }
 }

@@ -25,7 +25,7 @@ use tracing::{debug, warn};
 use super::filling::is_bound_vacancy;
 use super::only_copies::named_only;
 use super::turns::OwnTurn;
-use super::{Commands, Setback};
+use super::{Fleets, Setback};
 use crate::activity::Request;
 use crate::keeper::{Backoffs, Next, Outcome, Retry, Tasks, changes};
 use crate::lifecycle::{Destination, Loss};
@@ -58,7 +58,7 @@ struct Lanes {
     situation: (bool, u64),
 }
 
-impl Commands {
+impl Fleets {
     /// Starts the keeper of this site's duties, and the keeper that removes what fleets have left.
     pub fn keep_fleets(self: Arc<Self>) {
         self.keep_replica_volumes();
@@ -86,7 +86,7 @@ impl Commands {
         let before = std::mem::replace(versions, present);
         let served = self.gateway.served();
         let is_cut_off = self.event_loop.core(move |core| publish_vacancies(core, &served)).await?;
-        let latest = (is_cut_off, self.fleets.holds.lock().ended);
+        let latest = (is_cut_off, self.memory.holds.lock().ended);
         let is_same = std::mem::replace(situation, latest) == latest;
         backoffs.retain(|(id, _)| is_same && versions.contains_key(id) && versions.get(id) == before.get(id));
         for (key, (duty, done)) in tasks.take_finished() {
@@ -136,7 +136,7 @@ impl Commands {
                     .any(|its| its.site == self.context.me);
                 // The budget's obstacle has no log, and that of an earlier rollout must not pass for one.
                 if matches!(change, FleetChange::Obstacle(..)) && !has_failed {
-                    self.fleets.failures.lock().remove(&fleet.id);
+                    self.memory.failures.lock().remove(&fleet.id);
                 }
                 self.event_loop.append(change.of(fleet.id)).await.map(drop)?;
             }
@@ -155,14 +155,14 @@ impl Commands {
                 turn.or_release(Box::pin(turn.judge(member))).await?;
             }
             Duty::Stop(member) => {
-                self.withdraw(member).await;
+                self.deployments.withdraw(member).await;
                 let cause = if fleet.terms.is_stopped { StopCause::Operator } else { StopCause::System };
                 self.lifecycle.stop_for(member, cause).await?;
             }
             Duty::Start(member) => self.start_member(&fleet, member).await?,
             Duty::Remove(member) => {
                 self.note_left_volumes(&fleet, member).await?;
-                self.dismiss(member).await?;
+                self.deployments.dismiss(member).await?;
             }
             Duty::Move(member) => {
                 self.lifecycle.migrate(member, Destination::Best { prefer: None }, Loss::of_force(false)).await?;
@@ -206,7 +206,7 @@ impl Commands {
         }
         let is_wanted = [fleet.rollout.target, fleet.revision_to_fill()].contains(&revision);
         let Some(obstacle) = obstacle.filter(|_| is_wanted).map(Text::clipped) else { return };
-        self.fleets.failures.lock().insert(id, [problem.error].into_iter().chain(problem.remedy).collect());
+        self.memory.failures.lock().insert(id, [problem.error].into_iter().chain(problem.remedy).collect());
         // Nothing repeats a judgement.
         let persists = setbacks >= REPORTED_FROM || matches!(duty, Duty::Judge(..));
         if persists && fleet.obstacles.get(&self.context.me) != Some(&obstacle) {
@@ -292,9 +292,9 @@ impl Commands {
             std::fs::read_dir(self.context.config.data_dir.join(name)).is_ok_and(|mut files| files.next().is_some())
         };
         state.fleets().next().is_some()
-            || self.has_substitutes(state)
+            || self.revisions.has_substitutes(state)
             || [FLEETS, FORMER_CLIENTS].into_iter().any(has_files)
-            || !self.fleets.failures.lock().is_empty()
+            || !self.memory.failures.lock().is_empty()
     }
 
     async fn tidy_up(&self) -> Outcome {
@@ -302,8 +302,8 @@ impl Commands {
         if !self.may_have_leftovers(&state) {
             return Ok(Next::Idle);
         }
-        for stray in self.stray_substitutes(&state) {
-            outcome = self.dismiss(stray).await.and(outcome);
+        for stray in self.revisions.stray_substitutes(&state) {
+            outcome = self.deployments.dismiss(stray).await.and(outcome);
         }
         let current = self.event_loop.core(|core| core.has_all_blocks().then(|| core.ledger.committed().clone()));
         let Some(state) = current.await? else { return outcome };
@@ -316,10 +316,10 @@ impl Commands {
             .collect();
         self.spec_store().prune(&revisions);
         let needed: BTreeSet<_> = revisions.iter().map(|(_, digest, _)| *digest).collect();
-        self.fleets.prepared.lock().retain(|digest, _| needed.contains(digest));
-        self.fleets.fetching.lock().retain(|_, lock| Arc::strong_count(lock) > 1);
-        self.fleets.stopping.lock().retain(|id, _| state.fleet_of(id).is_some());
-        self.fleets.failures.lock().retain(|id, _| state.fleet(id).is_some());
+        self.memory.prepared.lock().retain(|digest, _| needed.contains(digest));
+        self.memory.fetching.lock().retain(|_, lock| Arc::strong_count(lock) > 1);
+        self.memory.stopping.lock().retain(|id, _| state.fleet_of(id).is_some());
+        self.memory.failures.lock().retain(|id, _| state.fleet(id).is_some());
         outcome
     }
 }
@@ -337,18 +337,18 @@ fn publish_vacancies(core: &mut LoopCore, served: &[ClientId]) -> bool {
     is_cut_off
 }
 
-fn all_duties(core: &LoopCore, commands: &Commands) -> Vec<((FleetId, Lane), Duty)> {
+fn all_duties(core: &LoopCore, fleets: &Fleets) -> Vec<((FleetId, Lane), Duty)> {
     let state = core.ledger.state();
     if core.check_awake().is_err() || !state.is_eligible(&core.context.me) {
         return Vec::new();
     }
-    state.fleets().flat_map(|fleet| Site { core, commands, fleet }.duties()).collect()
+    state.fleets().flat_map(|fleet| Site { core, fleets, fleet }.duties()).collect()
 }
 
 /// This site, as the event loop knows it, in one fleet.
 struct Site<'a> {
     core: &'a LoopCore,
-    commands: &'a Commands,
+    fleets: &'a Fleets,
     fleet: &'a Fleet,
 }
 
@@ -380,7 +380,7 @@ impl Site<'_> {
     fn lacks_volumes(&self, duty: &Duty) -> bool {
         let Duty::Record(FleetChange::Claim(slot, _)) = duty else { return false };
         is_bound_vacancy(self.fleet, slot)
-            && (self.commands.is_slot_held(self.fleet.id, slot) || !self.can_gather(slot, &self.core.context.me))
+            && (self.fleets.is_slot_held(self.fleet.id, slot) || !self.can_gather(slot, &self.core.context.me))
     }
 
     fn volumes(&self, slot: &Slot) -> SlotVolumes<'_> {
@@ -419,11 +419,11 @@ impl LocalView for Site<'_> {
     }
 
     fn has_movable(&self) -> bool {
-        crate::drain::has_movable(self.core)
+        crate::lifecycle::drain::has_movable(self.core)
     }
 
     fn is_prepared(&self, digest: &Hash) -> bool {
-        self.commands.fleets.prepared.lock().contains_key(digest)
+        self.fleets.memory.prepared.lock().contains_key(digest)
     }
 
     fn has_stopped(&self, container: &ContainerId) -> bool {
@@ -431,7 +431,8 @@ impl LocalView for Site<'_> {
     }
 
     fn is_asleep(&self, container: &ContainerId) -> bool {
-        !self.core.allows(container, Request::FleetUpdate) || crate::jobs::keeps_revision_for_run(self.core, *container)
+        !self.core.allows(container, Request::FleetUpdate)
+            || crate::lifecycle::jobs::keeps_revision_for_run(self.core, *container)
     }
 
     fn condition(&self, member: &ContainerId) -> Condition {
@@ -443,11 +444,11 @@ impl LocalView for Site<'_> {
     }
 
     fn stops_to_update(&self, fleet: &Fleet, member: &ContainerId) -> bool {
-        self.commands.fleets.stopping.lock().get(member) == Some(&(fleet.version, fleet.rollout.target))
+        self.fleets.memory.stopping.lock().get(member) == Some(&(fleet.version, fleet.rollout.target))
     }
 
     fn served_clients(&self) -> Vec<ClientId> {
-        [self.commands.gateway.served(), self.stranded_clients()].concat()
+        [self.fleets.gateway.served(), self.stranded_clients()].concat()
     }
 
     fn silence(&self, site: &SiteId) -> Millis {

@@ -10,10 +10,10 @@ use godwit_protocol::record::revision::RevisionOutcome;
 use godwit_protocol::{ContainerId, Hash};
 
 use super::define::Drafted;
-use super::{Commands, revision};
-use crate::updates::revise::changes::Changes;
+use super::{Fleets, revision};
+use crate::revisions::changes::Changes;
 
-impl Commands {
+impl Fleets {
     /// Whether a member has its protection from the fleet's revision that it ran before, and not from a command of its own.
     pub(super) async fn has_fleets_protection(&self, fleet: &Fleet, member: ContainerId) -> bool {
         let state = self.context.ledger.borrow().clone();

@@ -1,7 +1,7 @@
 //! Fleets at this site: it defines them for its users, and runs its own part of each.
 //!
 //! ```text
-//! define ─► ledger ─► godwit_ledger::fleet::duties ─► keeper ─► supply (specification, image), filling, turns, withdrawal
+//! define ─► ledger ─► godwit_ledger::fleet::duties ─► keeper ─► supply (specification, image), filling, turns
 //! ```
 
 mod clients;
@@ -15,16 +15,26 @@ mod spec;
 mod succession;
 mod supply;
 mod turns;
-mod withdrawal;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use godwit_api::error::{ApiProblem, Kind};
 use godwit_ledger::fleet::{Fleet, FleetRevision};
 use godwit_protocol::{ContainerId, FleetId, Hash, ImageId};
 use parking_lot::Mutex;
 
-use crate::commands::Commands;
+use crate::backups::Backups;
+use crate::context::SiteContext;
+use crate::deployments::Deployments;
+use crate::failover::Protector;
+use crate::handoff::ImageTransfers;
+use crate::lifecycle::Lifecycle;
+use crate::loop_core::LoopHandle;
+use crate::reads::Reads;
+use crate::remote::Remote;
+use crate::revisions::Revisions;
+use crate::volumes::Volumes;
 
 /// What this process has learned about fleets. A restart finds it out again.
 #[derive(Default)]
@@ -32,12 +42,12 @@ pub(crate) struct FleetMemory {
     /// This site's image for each specification that it has admitted.
     prepared: Mutex<BTreeMap<Hash, ImageId>>,
     /// A lock for each image that is being fetched, so that it crosses the link once.
-    fetching: Mutex<BTreeMap<ImageId, std::sync::Arc<tokio::sync::Mutex<()>>>>,
+    fetching: Mutex<BTreeMap<ImageId, Arc<tokio::sync::Mutex<()>>>>,
     /// The members that must stop to be updated, each with the version and the target of its fleet for which that holds.
     stopping: Mutex<BTreeMap<ContainerId, (u32, u32)>>,
     /// The words of each fleet's last failure here.
     failures: Mutex<BTreeMap<FleetId, Vec<String>>>,
-    holds: std::sync::Arc<Mutex<holds::Holds>>,
+    holds: Arc<Mutex<holds::Holds>>,
 }
 
 /// The reason why this site cannot do a duty now.
@@ -59,8 +69,25 @@ impl From<ApiProblem> for Setback {
     }
 }
 
-impl Commands {
-    pub(crate) fn fleet(&self, id: &FleetId) -> Result<Fleet, ApiProblem> {
+/// The handle of fleets.
+pub(super) struct Fleets {
+    pub context: Arc<SiteContext>,
+    pub event_loop: LoopHandle,
+    pub remote: Arc<Remote>,
+    pub lifecycle: Lifecycle,
+    pub protector: Arc<Protector>,
+    pub backups: Arc<Backups>,
+    pub volumes: Arc<Volumes>,
+    pub reads: Reads,
+    pub gateway: godwit_access::gateway::Gateway,
+    pub images: ImageTransfers,
+    pub memory: FleetMemory,
+    pub deployments: Arc<Deployments>,
+    pub revisions: Arc<Revisions>,
+}
+
+impl Fleets {
+    pub fn fleet(&self, id: &FleetId) -> Result<Fleet, ApiProblem> {
         self.context
             .ledger
             .borrow()

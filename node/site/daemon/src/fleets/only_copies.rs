@@ -16,7 +16,7 @@ use godwit_protocol::site::NamedOnly;
 use godwit_protocol::volume::is_read_only_copy;
 use godwit_protocol::{ContainerId, ImageId, SiteId};
 
-use super::{Commands, Setback};
+use super::{Fleets, Setback};
 use crate::keeper::{Next, Outcome, changes};
 use crate::problem::engine;
 
@@ -31,13 +31,13 @@ pub(super) fn named_only(state: &State, fleet: &Fleet, site: &SiteId) -> Option<
     why.filter(|_| fleet.terms.rule != Rule::EverySite)
 }
 
-impl Commands {
+impl Fleets {
     /// Refuses a new member whose volumes this site may not have. The image counts once the site has fetched it.
     pub(super) async fn check_only_copy(&self, fleet: &Fleet, revision: u32, deploy: &Deploy) -> Result<(), Setback> {
         let why = named_only(&self.context.ledger.borrow(), fleet, &self.context.me);
         let Some(why) = why else { return Ok(()) };
         let digest = super::revision(fleet, revision)?.release.digest;
-        let image = self.fleets.prepared.lock().get(&digest).copied();
+        let image = self.memory.prepared.lock().get(&digest).copied();
         let has_named = deploy.options.named_volumes.keys().any(|name| !is_read_only_copy(name));
         if !has_named && !self.has_unnamed_volumes(&deploy.volumes, image).await? {
             return Ok(());

@@ -25,15 +25,15 @@ use godwit_protocol::{FleetId, Hash, ImageId, SiteId};
 use tokio::time::{sleep, timeout};
 
 use super::spec::{FleetSpec, SpecStore};
-use super::{Commands, Setback, revision};
+use super::{Fleets, Setback, revision};
 use crate::admission::{Principal, Way};
 use crate::disk::GuestDisk;
 use crate::lifecycle::admission::check_site;
+use crate::lifecycle::updates::attributes;
 use crate::problem::{engine, unwelcome};
 use crate::remote::wire::Frame;
+use crate::revisions::image::Stream;
 use crate::spec::{Assigned, split};
-use crate::updates::attributes;
-use crate::updates::revise::image::Stream;
 
 /// The most sites that are asked for a specification, an image, or their failures.
 const ASKED_MAX: usize = 8;
@@ -51,7 +51,7 @@ fn absent(what: &str) -> ApiProblem {
     )
 }
 
-impl Commands {
+impl Fleets {
     pub(super) fn spec_store(&self) -> SpecStore {
         SpecStore::in_data_dir(&self.context.config.data_dir)
     }
@@ -144,7 +144,8 @@ impl Commands {
             .admission()
             .check_new(&way, &spec.deploy)
             .map_err(|why| Setback::of("the site does not admit it")(why.into()))?;
-        self.check_machine(&spec.deploy)
+        self.deployments
+            .check_machine(&spec.deploy)
             .map_err(Setback::of("the site lacks a path, a device or processors for it"))?;
         Ok((spec, way))
     }
@@ -165,7 +166,7 @@ impl Commands {
             .await
             .map_err(Setback::of("the site cannot get the image"))?;
         self.context.runtime.image_book.note_use(image, revision.release.image.reference.as_str());
-        self.fleets.prepared.lock().insert(revision.release.digest, image);
+        self.memory.prepared.lock().insert(revision.release.digest, image);
         Ok((spec, way, image))
     }
 
@@ -177,7 +178,7 @@ impl Commands {
         way: &Way,
     ) -> Result<ImageId, ApiProblem> {
         let (image, guest) = (revision.release.image.id, self.context.disk.guest_at(Some(&revision.home)));
-        let fetching = Arc::clone(self.fleets.fetching.lock().entry(image).or_default());
+        let fetching = Arc::clone(self.memory.fetching.lock().entry(image).or_default());
         let _alone = fetching.lock().await;
         if spec.architecture != ARCH {
             return self.own_variant(fleet, image, &spec.deploy, (way, guest.as_ref())).await;
@@ -206,7 +207,12 @@ impl Commands {
             }
         }
         // The tag may have moved since.
-        self.pull_named(&spec.deploy, way, guest.as_ref()).await.ok().filter(|pulled| *pulled == image).ok_or(problem)
+        self.revisions
+            .pull_named(&spec.deploy, way, guest.as_ref())
+            .await
+            .ok()
+            .filter(|pulled| *pulled == image)
+            .ok_or(problem)
     }
 
     /// The image for this site's architecture. Its name is resolved once for each image of the fleet, because a tag may move.
@@ -223,7 +229,7 @@ impl Commands {
         {
             return Ok(own);
         }
-        let mut own = self.pull_named(deploy, way, guest).await?;
+        let mut own = self.revisions.pull_named(deploy, way, guest).await?;
         let others: Vec<_> = fleet.revisions.iter().map(|its| its.release.image.id).filter(|id| *id != of).collect();
         if guest.is_none()
             && join_all(others.into_iter().map(|id| store.variant(fleet.id, id, is_own))).await.contains(&Some(own))
@@ -239,7 +245,7 @@ impl Commands {
         store.set_variant(fleet.id, of, own).await.map(|()| own)
     }
 
-    pub(crate) async fn answer_about_fleets(
+    pub async fn answer_about_fleets(
         &self,
         question: FleetQuestion,
         stream @ (sender, _, out): Stream<'_>,
@@ -260,7 +266,7 @@ impl Commands {
         match question {
             FleetQuestion::Specification(id, number) => {
                 let text = self.spec_store().read(&revision(readable(id)?, number)?.release.digest).await;
-                self.answer(text.filter(|text| super::spec::owner(&state, text) == Some(id)).ok_or_else(lacking))
+                self.remote.answer(text.filter(|text| super::spec::owner(&state, text) == Some(id)).ok_or_else(lacking))
             }
             FleetQuestion::Image(id, number) => {
                 let (fleet, revision) = (readable(id)?, revision(readable(id)?, number)?);
@@ -271,11 +277,11 @@ impl Commands {
                 if !is_its || !self.context.runtime.image_present(image).await.map_err(engine)? {
                     return Err(lacking());
                 }
-                self.serve_image(image, stream).await
+                self.revisions.serve_image(image, stream).await
             }
             FleetQuestion::Failure(id) => {
                 let may_read = sender == self.context.me || state.commands_fleet(&sender, readable(id)?);
-                self.answer(self.fleets.failures.lock().get(&id).filter(|_| may_read).ok_or_else(lacking))
+                self.remote.answer(self.memory.failures.lock().get(&id).filter(|_| may_read).ok_or_else(lacking))
             }
             FleetQuestion::Balanced(height) => {
                 self.context.balancing.follow(height).await;

@@ -19,17 +19,17 @@ use godwit_protocol::record::revision::RevisionOutcome;
 use tokio_util::sync::CancellationToken;
 
 use super::spec::start_first_obstacle;
-use super::{Commands, Setback};
+use super::{Fleets, Setback};
 use crate::activity::Request;
+use crate::lifecycle::updates::Failure;
 use crate::loop_core::LoopCore;
-use crate::updates::Failure;
 
 /// An update in place was monitored during its trial. A check of this length finds a member whose change could not be undone.
 const LAST_CHECK: Duration = Duration::from_millis(250);
 
 /// One turn of this site.
 pub(super) struct OwnTurn {
-    pub site: Arc<Commands>,
+    pub site: Arc<Fleets>,
     /// The fleet at the step's beginning.
     pub fleet: Fleet,
     pub slot: Slot,
@@ -59,7 +59,7 @@ impl OwnTurn {
         let (spec, way, image) = site.prepare_fleet(&self.fleet, self.revision).await?;
         site.fetch_slot_volumes(&self.fleet, &self.slot, self.revision).await?;
         let mut deploy = spec.member(&self.slot);
-        let draft = site.draft_member(member, deploy.clone(), image).await.map_err(cannot())?;
+        let draft = site.revisions.draft_member(member, deploy.clone(), image).await.map_err(cannot())?;
         if draft.changes.restarts
             && deploy.options.host.schedule.is_some()
             && matches!(site.context.runtime.state(member).await, Ok(godwit_containers::State::Running))
@@ -70,7 +70,7 @@ impl OwnTurn {
         if draft.changes.restarts && self.starts_first(member, &deploy).await {
             // It would take the anonymous volumes that an earlier member has left.
             deploy.options.volume_prefix = None;
-            let deploy = site.fit_to_host(deploy).await.map_err(cannot())?;
+            let deploy = site.deployments.fit_to_host(deploy).await.map_err(cannot())?;
             return match site.lifecycle.deploy_member(deploy, way, image, self.attributes()?).await {
                 Err(problem @ ApiProblem { kind: Kind::Failed, .. }) => {
                     self.fail(member, Failure::of("it did not start")(problem)).await
@@ -85,7 +85,7 @@ impl OwnTurn {
         let trial = TrialOptions { timeout: spec.timeout_ms, roll_back, ..TrialOptions::default() };
         let in_force = || site.context.ledger.borrow().revision(&member);
         let base = in_force();
-        let mut revising = Box::pin(site.revise_member(draft, self.attributes()?, (way, trial)));
+        let mut revising = Box::pin(site.revisions.revise_member(draft, self.attributes()?, (way, trial)));
         let revised = tokio::select! {
             revised = &mut revising => revised,
             () = self.outdated() => {
@@ -116,7 +116,7 @@ impl OwnTurn {
     async fn withdraw_within_budget(&self, member: ContainerId) -> Result<bool, ApiProblem> {
         let Self { site, fleet, .. } = self;
         // From now on the duties claim this turn only within the budget.
-        site.fleets.stopping.lock().insert(member, (fleet.version, self.revision));
+        site.memory.stopping.lock().insert(member, (fleet.version, self.revision));
         let shortage = move |core: &mut LoopCore| {
             let state = core.ledger.state();
             let fleet = state.fleet_of(&member)?;
@@ -128,7 +128,7 @@ impl OwnTurn {
         if fleet.members.get(&member).is_some_and(|its| its.stage == Stage::Serving) {
             site.event_loop.append(FleetChange::Stage(member, Stage::Withdrawn).of(fleet.id)).await?;
         }
-        site.withdraw(member).await;
+        site.deployments.withdraw(member).await;
         Ok(site.event_loop.core(shortage).await?.is_none())
     }
 
@@ -183,7 +183,7 @@ impl OwnTurn {
             return Err(ApiProblem::new(Kind::Unavailable, format!("the trial was interrupted: {reason}")).into());
         }
         tracing::warn!(fleet = %self.fleet.name, revision = self.revision, reason, "a fleet's member has failed its trial");
-        self.site.fleets.failures.lock().insert(self.fleet.id, detail.into_iter().chain(log).collect());
+        self.site.memory.failures.lock().insert(self.fleet.id, detail.into_iter().chain(log).collect());
         Ok(self.end(Verdict::Failed(Text::clipped(&reason))).await?)
     }
 

@@ -14,7 +14,7 @@ use tracing::info;
 use super::Host;
 use crate::advice;
 use crate::failover::forget_home;
-use crate::jobs::is_job;
+use crate::lifecycle::jobs::is_job;
 use crate::lifecycle::left_volumes;
 use crate::loop_core::{Fate, Step};
 use crate::problem::LOSS_REMEDY;

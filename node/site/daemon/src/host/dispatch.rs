@@ -193,7 +193,7 @@ impl Host {
         let effects = self.core.site.recover(now, roles, containers, open, &self.core.journaled);
         self.apply_effects(effects)?;
         early::continue_resumed(&mut self.core, &mut self.failover);
-        crate::drain::resume(&mut self.core);
+        crate::lifecycle::drain::resume(&mut self.core);
         self.lifecycle.wake(&self.core);
         self.context.keepers.end_rebuild();
         Ok(())

@@ -155,7 +155,7 @@ pub(crate) fn urgency(core: &LoopCore, deploy: &Deploy, home: Option<&Home>) -> 
 
 /// Checks a deployment's options, as far as they do not depend on its site.
 pub(crate) fn check_options(core: &LoopCore, deploy: &Deploy) -> Result<(), ApiProblem> {
-    crate::sleep::check_options(deploy)?;
+    crate::lifecycle::sleep::check_options(deploy)?;
     let home = home_for(core, deploy)?;
     godwit_daemon_routing::networks::check(core.ledger.state(), deploy, Some(&home))?;
     super::resources::check(deploy)?;

@@ -27,11 +27,11 @@ use super::variants::VariantSearch;
 use super::{Lifecycle, admission};
 use crate::activity::{Activity, Claim};
 use crate::admission::Way;
-use crate::backups::checkpoint_file::Restoration;
+use crate::failover::checkpoint_file::Restoration;
 use crate::failover::{protection_for, remember_home};
+use crate::lifecycle::updates::attributes::{derive, with_mode};
 use crate::loop_core::LoopCore;
 use crate::problem::{engine, stopping, unwelcome};
-use crate::updates::attributes::{derive, with_mode};
 use crate::{constraints, spec};
 
 /// The image or backup from which a new container is created.

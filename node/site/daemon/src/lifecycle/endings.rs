@@ -20,7 +20,7 @@ use super::ending_book::EndingBook;
 use super::{Lifecycle, LifecycleHost};
 use crate::activity::{Activity, Request};
 use crate::context::SiteContext;
-use crate::jobs::is_job;
+use crate::lifecycle::jobs::is_job;
 use crate::loop_core::LoopCore;
 use crate::metrics::CRASH_LOOP;
 use crate::states::ending::Ending;

@@ -7,11 +7,13 @@ mod boot_order;
 mod claiming;
 pub(crate) mod clashes;
 mod deploy;
+pub mod drain;
 mod ending_book;
 mod endings;
 pub mod group;
 pub(crate) mod health_check;
 pub(super) mod held_volumes;
+pub mod jobs;
 mod launch;
 pub(super) mod left_volumes;
 mod migrate;
@@ -20,8 +22,11 @@ mod operate;
 pub(super) mod pod;
 mod reconcile;
 pub(super) mod resources;
+mod resume_restored;
 mod retired;
+pub mod sleep;
 pub(crate) mod supervisor;
+pub mod updates;
 mod variants;
 
 use std::sync::Arc;
@@ -49,7 +54,7 @@ pub(super) struct LifecycleHost {
     pub endings: Endings,
     pub supervisor: Supervisor,
     boot_order: boot_order::BootOrder,
-    pub updates: crate::updates::Updates,
+    pub updates: crate::lifecycle::updates::Updates,
     /// The containers that are being stopped because the ledger has refused their pending changes.
     stopping: std::collections::BTreeSet<godwit_protocol::ContainerId>,
     /// The failover's part of this site's report, as of the last [`Self::report`].
@@ -65,7 +70,7 @@ pub(super) struct Lifecycle {
     remote: Arc<Remote>,
     volume_locks: held_volumes::VolumeLocks,
     failures: reconcile::LastFailures,
-    pub reserved: crate::sleep::Reserved,
+    pub reserved: crate::lifecycle::sleep::Reserved,
     /// The task for which this handle makes its requests.
     pub holder: Option<Holder>,
 }
@@ -95,7 +100,7 @@ impl LifecycleHost {
         tokio::spawn(async move { handle.finish_removals().await });
         let Lifecycle { protector, remote, .. } = self.handle.clone();
         Arc::clone(&protector).keep_owed();
-        protector.follow_revisions(remote, crate::updates::attributes::covers);
+        protector.follow_revisions(remote, crate::lifecycle::updates::attributes::covers);
         self.handle.clone().forget_retired();
         self.handle.revive_all(core, self.endings.finished(core));
     }

@@ -151,7 +151,7 @@ impl LifecycleHost {
         let stopped = known.as_ref().filter(|seen| matches!(seen.state, Some(State::Ended { .. })));
         let stopped = stopped.map(|seen| seen.epoch).filter(|_| super::migrate::may_move_stopped(core, &container));
         core.enqueue_site_input(site::Input::Observed(site::Observation::Stopped(container, stopped)));
-        core.enqueue_site_input(crate::sleep::observation(core, container));
+        core.enqueue_site_input(crate::lifecycle::sleep::observation(core, container));
         self.judge(core, container);
         // At the start all containers are inspected at once, and the next tick publishes them together.
         if state != Some(State::Running) || !self.observed.inspecting.contains(&container) {

@@ -16,10 +16,10 @@ use tracing::warn;
 
 use super::Lifecycle;
 use crate::activity::{Activity, Claim, Request};
-use crate::jobs::is_job;
+use crate::lifecycle::jobs::is_job;
+use crate::lifecycle::updates::attributes::SubstituteFor;
 use crate::loop_core::{Completion, LoopCore};
 use crate::problem::{engine, unsaved};
-use crate::updates::attributes::SubstituteFor;
 
 impl Lifecycle {
     pub async fn start(&self, container: ContainerId) -> Result<(), ApiProblem> {

@@ -23,7 +23,7 @@ use super::LifecycleHost;
 use super::health_check::Checker;
 use super::pod::MemberTask;
 use crate::activity::{Activity, Claim, Request};
-use crate::jobs::is_job;
+use crate::lifecycle::jobs::is_job;
 use crate::loop_core::LoopCore;
 use crate::states::report::{EARLY_EXITS_MAX, EarlyExit};
 

@@ -7,7 +7,7 @@ use godwit_protocol::record::quorum_recovery::LastRecovery;
 use godwit_protocol::{ContainerId, Time};
 
 use crate::gate;
-use crate::jobs::is_job;
+use crate::lifecycle::jobs::is_job;
 use crate::problem::future_lead;
 use crate::replica::{Clash, Outcome};
 use crate::snapshot::Snapshot;

@@ -12,7 +12,7 @@ use godwit_protocol::{ContainerId, Millis};
 use super::Reads;
 use super::health::common;
 use crate::context::SiteContext;
-use crate::jobs::is_job;
+use crate::lifecycle::jobs::is_job;
 use crate::snapshot::{Snapshot, abridged_failures};
 use crate::states::StateTable;
 

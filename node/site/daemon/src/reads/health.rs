@@ -92,7 +92,8 @@ impl Reads {
             remedy: Some("see `godwit drain --status`; `godwit drain --off` ends the drain".to_owned()),
         }));
         if snapshot.draining
-            && let Some(Ok(connections)) = in_time(crate::drain::dependent_connections(&self.parts.context)).await
+            && let Some(Ok(connections)) =
+                in_time(crate::lifecycle::drain::dependent_connections(&self.parts.context)).await
         {
             health.notes.extend(DrainReport { on: true, connections, ..DrainReport::default() }.connections_problem());
         }

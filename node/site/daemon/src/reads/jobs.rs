@@ -4,7 +4,7 @@ use godwit_api::view::Problem;
 use godwit_options::clock::now;
 
 use crate::context::SiteContext;
-use crate::jobs::is_job;
+use crate::lifecycle::jobs::is_job;
 use crate::snapshot::Snapshot;
 
 impl Snapshot {

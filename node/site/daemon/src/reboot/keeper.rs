@@ -20,9 +20,9 @@ use godwit_protocol::record::reboot::{RebootChange, RebootStep};
 use godwit_protocol::{ContainerId, Hash, Millis, SiteId, Time};
 use tracing::info;
 
-use crate::commands::Commands;
-use crate::jobs::is_job;
+use super::Reboots;
 use crate::keeper::{Next, Outcome, changes};
+use crate::lifecycle::jobs::is_job;
 use crate::loop_core::LoopCore;
 use crate::problem::unsaved;
 use crate::reads::Fault;
@@ -43,7 +43,7 @@ const ARRIVAL_PROBATION: Millis = Millis(10_000);
 const REBOOT_FLAGS: [&str; 2] = ["/run/reboot-required", "/run/reboot-needed"];
 
 struct RebootKeeper {
-    commands: Arc<Commands>,
+    reboots: Arc<Reboots>,
     last_record: Instant,
     /// Whether this process has begun or resumed the drain of the present turn.
     is_draining: bool,
@@ -68,12 +68,12 @@ struct Observed {
     problem: Option<String>,
 }
 
-impl Commands {
+impl Reboots {
     pub fn keep_reboots(self: Arc<Self>) {
         let keeper = self.context.keepers.define("reboot", "take this site's turn to reboot");
         let keeper = keeper.woken_by(changes(&self.context.ledger)).paced(POLL);
         let state = RebootKeeper {
-            commands: self,
+            reboots: self,
             last_record: Instant::now(),
             is_draining: false,
             ordered: None,
@@ -86,11 +86,11 @@ impl Commands {
 
 impl RebootKeeper {
     async fn run(&mut self) -> Outcome {
-        let (me, state) = (self.commands.context.me, self.commands.context.ledger.borrow().clone());
+        let (me, state) = (self.reboots.context.me, self.reboots.context.ledger.borrow().clone());
         let Some(mine) = state.reboot_round(&me).and_then(|round| round.current()).filter(|its| its.site == me) else {
             return self.end_drain().await.map(|()| Next::Idle);
         };
-        if self.commands.event_loop.core(|core| core.check_awake()).await?.is_err() {
+        if self.reboots.event_loop.core(|core| core.check_awake()).await?.is_err() {
             return Ok(Next::After(POLL));
         }
         let observed = self.observe(mine.stage, mine.timeout).await?;
@@ -100,11 +100,11 @@ impl RebootKeeper {
                 if self.last_record.elapsed() < WAIT_REPORTS => {}
             Some(Action::Append(change)) => {
                 if matches!(change, RebootChange::Step(_, RebootStep::Take(_))) {
-                    let file = self.commands.context.config.data_dir.join(PROBLEMS_BEFORE_REBOOT);
-                    let faults = self.commands.reads.faults(PROBATION).await?;
+                    let file = self.reboots.context.config.data_dir.join(PROBLEMS_BEFORE_REBOOT);
+                    let faults = self.reboots.reads.faults(PROBATION).await?;
                     json::write(&file, &faults.iter().map(identity).collect::<Vec<_>>()).map_err(unsaved)?;
                 }
-                self.commands.event_loop.append(change.into()).await?;
+                self.reboots.event_loop.append(change.into()).await?;
                 self.last_record = Instant::now();
             }
             Some(Action::Reboot) if self.ordered.is_none() => {
@@ -123,8 +123,8 @@ impl RebootKeeper {
 
     async fn keep_draining(&mut self, within: Millis) -> Result<(), ApiProblem> {
         if !self.is_draining {
-            fs::File::create(self.commands.context.config.run_dir.join(REBOOT_DRAIN)).map_err(unsaved)?;
-            self.commands.lifecycle.drain_until_boot(within).await?;
+            fs::File::create(self.reboots.context.config.run_dir.join(REBOOT_DRAIN)).map_err(unsaved)?;
+            self.reboots.lifecycle.drain_until_boot(within).await?;
             self.is_draining = true;
         }
         Ok(())
@@ -133,17 +133,17 @@ impl RebootKeeper {
     /// Ends the drain of a turn that has ended without a reboot.
     async fn end_drain(&mut self) -> Result<(), ApiProblem> {
         (self.is_draining, self.ordered, self.drained) = (false, None, None);
-        let marker = self.commands.context.config.run_dir.join(REBOOT_DRAIN);
+        let marker = self.reboots.context.config.run_dir.join(REBOOT_DRAIN);
         if marker.exists() && !systemd::is_shutting_down().await {
-            self.commands.lifecycle.cancel_drain_until_boot().await?;
+            self.reboots.lifecycle.cancel_drain_until_boot().await?;
             fs::remove_file(marker).map_err(unsaved)?;
         }
         Ok(())
     }
 
     async fn observe(&mut self, stage: Stage, timeout: Millis) -> Result<Observed, ApiProblem> {
-        let commands = Arc::clone(&self.commands);
-        let Commands { context, event_loop, lifecycle, .. } = &*commands;
+        let reboots = Arc::clone(&self.reboots);
+        let Reboots { context, event_loop, lifecycle, .. } = &*reboots;
         let boot = boot_id(&context.config.run_dir).map_err(unsaved)?;
         let is_back = matches!(stage, Stage::Draining(before) | Stage::Rebooting(before) if before != boot);
         let drain = if self.is_draining { Some(lifecycle.drain_report().await?) } else { None };
@@ -177,16 +177,16 @@ impl RebootKeeper {
 
     /// The faults that the site did not have before its turn.
     async fn new_faults(&self) -> Result<Vec<Fault>, ApiProblem> {
-        let file = self.commands.context.config.data_dir.join(PROBLEMS_BEFORE_REBOOT);
+        let file = self.reboots.context.config.data_dir.join(PROBLEMS_BEFORE_REBOOT);
         let before: Vec<String> = json::read(&file).ok().flatten().unwrap_or_default();
-        let mut faults = self.commands.reads.faults(PROBATION).await?;
+        let mut faults = self.reboots.reads.faults(PROBATION).await?;
         faults.retain(|fault| !before.iter().any(|old| is_same_problem(old, &identity(fault))));
         Ok(faults)
     }
 
     /// The first new fault after the reboot, or else what the site's containers still have to show.
     async fn problem(&mut self) -> Result<Option<String>, ApiProblem> {
-        let context = &self.commands.context;
+        let context = &self.reboots.context;
         if let Some(first) = self.new_faults().await?.into_iter().next() {
             return Ok(Some(first.text));
         }

@@ -12,13 +12,24 @@ use godwit_protocol::bounded::List;
 use godwit_protocol::record::reboot::{MAX_SITES, MAX_TIMEOUT, RebootChange};
 use godwit_protocol::{Millis, SiteId};
 
-use crate::commands::Commands;
+use crate::context::SiteContext;
+use crate::lifecycle::Lifecycle;
+use crate::loop_core::LoopHandle;
+use crate::reads::Reads;
 use crate::snapshot::Snapshot;
 
 /// The default time for each stage. A server's firmware alone can take ten minutes.
 const TIMEOUT: Millis = Millis(1_200_000);
 
-impl Commands {
+/// The handle of reboots.
+pub(super) struct Reboots {
+    pub context: Arc<SiteContext>,
+    pub event_loop: LoopHandle,
+    pub lifecycle: Lifecycle,
+    pub reads: Reads,
+}
+
+impl Reboots {
     /// Adds sites to the round. `named` is the site that the request names.
     pub async fn ask_reboot(self: Arc<Self>, named: Option<SiteId>, wanted: Reboot) -> Result<RebootRound, ApiProblem> {
         let snapshot = self.reads.snapshots.latest().await?;

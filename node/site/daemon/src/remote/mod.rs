@@ -25,6 +25,7 @@ use godwit_net::Protocol;
 use godwit_os::deadline::scaled;
 use godwit_protocol::actor::Actor;
 use godwit_protocol::{ContainerId, Hash, Signed, SiteId};
+use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
@@ -127,6 +128,12 @@ impl Remote {
         let mut ledger = self.context.ledger.clone();
         drop(timeout(scaled(CATCH_UP), ledger.wait_for(|state| state.height().0 >= height)).await);
         serde_json::from_value(value).map_err(|_| unexpected())
+    }
+
+    /// The last frame of a command that this site has executed.
+    pub fn answer(&self, result: Result<impl Serialize, ApiProblem>) -> Result<Frame, ApiProblem> {
+        let value = serde_json::to_value(result?).map_err(|error| ApiProblem::failed(&error))?;
+        Ok(Frame::Answer { height: self.context.ledger.borrow().height().0, value })
     }
 
     /// Starts a command at its target, and returns its first frame.

@@ -10,6 +10,7 @@ use godwit_api::view::{
 };
 use godwit_protocol::ContainerId;
 use godwit_protocol::operator::TenantName;
+use std::sync::Arc;
 
 use super::Requests;
 
@@ -40,7 +41,7 @@ impl BackupApi for Requests {
     }
 
     fn create(&self, container: ContainerId, request: CreateBackup) -> Pending<CreatedBackup> {
-        self.run(|commands, caller| commands.create_backup(container, request, caller))
+        self.run(|commands, caller| Arc::clone(&commands.backup_commands).create_backup(container, request, caller))
     }
 
     fn create_of_volume(
@@ -49,15 +50,15 @@ impl BackupApi for Requests {
         volume: VolumeView,
         store: Option<String>,
     ) -> Pending<CreatedBackup> {
-        self.run(|commands, caller| commands.back_up_volume(tenant, volume, store, caller))
+        self.run(|commands, caller| Arc::clone(&commands.backup_commands).back_up_volume(tenant, volume, store, caller))
     }
 
     fn restore(&self, request: RestoreBackup, tenancy: Tenancy) -> Pending<RestoredBackup> {
-        self.change(|commands, _| commands.restore_backup(request, tenancy))
+        self.change(|commands, _| Arc::clone(&commands.backup_commands).restore_backup(request, tenancy))
     }
 
     fn restore_project(&self, request: RestoreProject, tenancy: Tenancy) -> Pending<RestoredProject> {
-        self.change(|commands, _| commands.restore_project(request, tenancy))
+        self.change(|commands, _| Arc::clone(&commands.backup_commands).restore_project(request, tenancy))
     }
 
     fn remove(&self, backup: String, store: Option<String>) -> Pending<()> {

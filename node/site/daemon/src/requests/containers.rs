@@ -13,6 +13,7 @@ use godwit_api::view::{
 };
 use godwit_protocol::operator::TenantName;
 use godwit_protocol::{ContainerId, FleetId, SiteId};
+use std::sync::Arc;
 use tokio::sync::mpsc::Receiver;
 
 use super::Requests;
@@ -34,15 +35,15 @@ impl ContainerApi for Requests {
     }
 
     fn deploy(&self, deploy: Deploy) -> Pending<ContainerView> {
-        self.change(|commands, caller| commands.deploy(deploy, caller))
+        self.change(|commands, caller| Arc::clone(&commands.deployments).deploy(deploy, caller))
     }
 
     fn check_deployment(&self, deploy: Deploy) -> Pending<()> {
-        self.change(|commands, caller| commands.vet(deploy, caller))
+        self.change(|commands, caller| Arc::clone(&commands.deployments).vet(deploy, caller))
     }
 
     fn first_site(&self, mut deploy: Deploy) -> Pending<SiteId> {
-        self.run(|commands, _| async move { commands.first_site(&mut deploy).await })
+        self.run(|commands, _| async move { commands.deployments.first_site(&mut deploy).await })
     }
 
     fn stats(&self, container: ContainerId) -> Pending<StatsView> {
@@ -69,19 +70,19 @@ impl ContainerApi for Requests {
     }
 
     fn revisions(&self, container: ContainerId) -> Pending<Vec<RevisionView>> {
-        Pending::ready(self.commands.revisions(&container))
+        Pending::ready(self.commands.revisions.revisions(&container))
     }
 
     fn change_fleet(&self, fleet: Option<FleetId>, request: ChangeFleet, tenancy: Tenancy) -> Pending<FleetChanged> {
-        self.change(|commands, _| Box::pin(commands.change_fleet(fleet, request, tenancy)))
+        self.change(|commands, _| Box::pin(Arc::clone(&commands.fleets).change_fleet(fleet, request, tenancy)))
     }
 
     fn remove_fleet(&self, fleet: FleetId) -> Pending<()> {
-        self.change(|commands, _| commands.remove_fleet(fleet))
+        self.change(|commands, _| Arc::clone(&commands.fleets).remove_fleet(fleet))
     }
 
     fn fleet_failures(&self, fleet: FleetId) -> Pending<Vec<FleetFailure>> {
-        self.run(|commands, caller| commands.fleet_failures(fleet, caller))
+        self.run(|commands, caller| Arc::clone(&commands.fleets).fleet_failures(fleet, caller))
     }
 
     fn docker_project(&self, project: String, with_files: bool) -> Pending<Vec<DockerContainerView>> {
@@ -118,18 +119,18 @@ impl VolumeApi for Requests {
     }
 
     fn list(&self, tenant: Option<TenantName>) -> Pending<VolumeList> {
-        self.run(|commands, caller| std::sync::Arc::clone(&commands.volumes).list(tenant, caller))
+        self.run(|commands, caller| Arc::clone(&commands.volumes).list(tenant, caller))
     }
 
     fn move_to(&self, tenant: Option<TenantName>, sites: (SiteId, SiteId), name: String) -> Pending<()> {
-        self.run(|commands, caller| commands.move_volume(tenant, sites, name, caller))
+        self.run(|commands, caller| Arc::clone(&commands.volumes).move_volume(tenant, sites, name, caller))
     }
 
     fn give_up(&self, tenant: Option<TenantName>, site: SiteId, name: String) -> Pending<()> {
-        self.change(|commands, _| std::sync::Arc::clone(&commands.volumes).give_up(tenant, site, name))
+        self.change(|commands, _| Arc::clone(&commands.volumes).give_up(tenant, site, name))
     }
 
     fn remove(&self, tenant: Option<TenantName>, site: SiteId, name: String) -> Pending<()> {
-        self.run(|commands, caller| commands.remove_volume(tenant, site, name, caller))
+        self.run(|commands, caller| Arc::clone(&commands.volumes).remove_volume(tenant, site, name, caller))
     }
 }

@@ -37,11 +37,11 @@ impl ImageApi for Requests {
     }
 
     fn pull(&self, pull: PullImage) -> Pending<ImageView> {
-        self.run(|commands, _| commands.refresh_image(pull))
+        self.run(|commands, _| Arc::clone(&commands.deployments).refresh_image(pull))
     }
 
     fn load(&self, load: LoadImage) -> Pending<ImageView> {
-        self.run(|commands, _| commands.load_image(load))
+        self.run(|commands, _| Arc::clone(&commands.deployments).load_image(load))
     }
 
     fn upload(&self, upload: Upload) -> Pending<ImageView> {

@@ -12,6 +12,7 @@ use godwit_protocol::record::amendment::{Amendment, MeshProposal};
 use godwit_protocol::record::membership::Proposal;
 use godwit_protocol::record::trust::Revocation;
 use godwit_protocol::{ClientId, Message, RecordId, Signed, SiteId};
+use std::sync::Arc;
 
 use super::Requests;
 
@@ -70,11 +71,11 @@ impl MeshApi for Requests {
     }
 
     fn reboot(&self, named: Option<SiteId>, wanted: Reboot) -> Pending<RebootRound> {
-        self.change(|commands, _| commands.ask_reboot(named, wanted))
+        self.change(|commands, _| Arc::clone(&commands.reboots).ask_reboot(named, wanted))
     }
 
     fn cancel_reboots(&self) -> Pending<()> {
-        self.run(|commands, _| commands.cancel_reboots())
+        self.run(|commands, _| Arc::clone(&commands.reboots).cancel_reboots())
     }
 
     fn reload_operator(&self) -> Pending<()> {

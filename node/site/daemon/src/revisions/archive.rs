@@ -21,7 +21,7 @@ use godwit_ledger::state::State;
 use godwit_os::file::WriteOptions;
 use godwit_protocol::{ContainerId, SiteId};
 
-use super::{Commands, refused, stored};
+use super::{Revisions, refused, stored};
 use crate::keeper::{Next, Outcome, changes};
 use crate::problem::{engine, stopping, unsaved};
 
@@ -31,7 +31,7 @@ const PRUNE_EVERY: Duration = Duration::from_secs(60);
 /// The pause while no quorum confirms that this site's ledger is current.
 const IN_DOUBT: Duration = Duration::from_secs(5);
 
-impl Commands {
+impl Revisions {
     fn archive_file(&self, container: ContainerId, number: u32) -> PathBuf {
         self.context.config.data_dir.join(REVISIONS).join(format!("{container}.{number}"))
     }
@@ -85,7 +85,7 @@ impl Commands {
     }
 
     /// The present or an earlier specification, for a site that may revise the container.
-    pub(crate) async fn specification(
+    pub async fn specification(
         &self,
         container: ContainerId,
         number: Option<u32>,

@@ -16,7 +16,7 @@ use godwit_ledger::state::State;
 use godwit_protocol::{ContainerId, Hash, ImageId, SiteId};
 use tokio::sync::mpsc;
 
-use super::{Commands, stored};
+use super::{Revisions, stored};
 use crate::admission::Way;
 use crate::context::OwedProof;
 use crate::disk::GuestDisk;
@@ -26,7 +26,7 @@ use crate::remote::wire::Frame;
 /// The sender of a command, and the nonce and the frames of its stream.
 pub(crate) type Stream<'a> = (SiteId, Hash, &'a mpsc::Sender<Frame>);
 
-impl Commands {
+impl Revisions {
     /// The way in which the owner is to find a draft's image, and the image that this site offers.
     pub(super) async fn choose_image(
         &self,
@@ -39,10 +39,10 @@ impl Commands {
             |number| stored(state, container, number).map(|its| its.image.id).ok_or_else(|| unknown(container));
         Ok(match draft.image {
             ImageWish::Present => (ImageChoice::Present, None),
-            ImageWish::Refreshed => (ImageChoice::Present, self.own_image_for(caller, reference).await),
-            ImageWish::Named => (ImageChoice::Named, self.own_image_for(caller, reference).await),
+            ImageWish::Refreshed => (ImageChoice::Present, self.deployments.own_image_for(caller, reference).await),
+            ImageWish::Named => (ImageChoice::Named, self.deployments.own_image_for(caller, reference).await),
             ImageWish::Pulled => {
-                self.progress(&container.to_string(), format!("pull {reference}"), 0, 0);
+                self.context.progress(&container.to_string(), format!("pull {reference}"), 0, 0);
                 (ImageChoice::Named, Some(self.context.runtime.pull_image(reference).await.map_err(engine)?))
             }
             ImageWish::OfRevision(number) if image_of(number)? == image_of(draft.base)? => (ImageChoice::Present, None),
@@ -79,7 +79,7 @@ impl Commands {
             }
             (Some(image), _) => {
                 let owed = owed(image);
-                let fetch = self.fetch_image(image, owed.as_ref(), sender, nonce, out);
+                let fetch = self.deployments.fetch_image(image, owed.as_ref(), sender, nonce, out);
                 GuestDisk::receive(guest.as_ref(), image, fetch).await?;
                 Ok(Some(image))
             }
@@ -95,7 +95,7 @@ impl Commands {
         }
     }
 
-    pub(crate) async fn pull_named(
+    pub async fn pull_named(
         &self,
         deploy: &Deploy,
         way: &Way,
@@ -110,8 +110,8 @@ impl Commands {
             return Err(ApiProblem::new(Kind::Forbidden, error)
                 .remedy("bring it to your own site, which then sends it: pass `--pull`, or use `godwit load`"));
         }
-        self.check_pull_policy(deploy).await?;
-        self.obtain_for_tenant(deploy, way, guest).await?;
+        self.deployments.check_pull_policy(deploy).await?;
+        self.deployments.obtain_for_tenant(deploy, way, guest).await?;
         match guest {
             Some(guest) => guest.pull(reference).await,
             None => self.context.runtime.obtain_image(reference).await.map_err(engine),
@@ -141,7 +141,7 @@ impl Commands {
     }
 
     /// Lets a container's owner pull the image of a revision that this site keeps, until it closes the stream.
-    pub(crate) async fn lend_image(
+    pub async fn lend_image(
         &self,
         container: ContainerId,
         image: ImageId,
@@ -160,11 +160,7 @@ impl Commands {
     }
 
     /// Lets a command's sender pull an image, until it closes the stream.
-    pub(crate) async fn serve_image(
-        &self,
-        image: ImageId,
-        (sender, nonce, out): Stream<'_>,
-    ) -> Result<Frame, ApiProblem> {
+    pub async fn serve_image(&self, image: ImageId, (sender, nonce, out): Stream<'_>) -> Result<Frame, ApiProblem> {
         let transfer = self.images.transfer(nonce);
         transfer.send(image, sender).await?;
         drop(out.send(Frame::Started).await);

@@ -15,7 +15,7 @@ use godwit_protocol::{ContainerId, Hash, ImageId, Signed};
 use tokio::sync::mpsc;
 
 use super::changes::Changes;
-use super::{Commands, SIGNATURE_LIFE};
+use super::{Revisions, SIGNATURE_LIFE};
 use crate::admission::Way;
 use crate::problem::unknown;
 use crate::spec::{Assigned, split};
@@ -27,8 +27,8 @@ pub(crate) struct MemberDraft {
     pub changes: Changes,
 }
 
-impl Commands {
-    pub(crate) async fn draft_member(
+impl Revisions {
+    pub async fn draft_member(
         &self,
         container: ContainerId,
         wanted: Deploy,
@@ -46,7 +46,7 @@ impl Commands {
         Ok(MemberDraft { changes: Changes::between(&draft.present, &draft.deploy, has_new_image), draft, image })
     }
 
-    pub(crate) async fn revise_member(
+    pub async fn revise_member(
         self: &Arc<Self>,
         MemberDraft { draft, image, changes }: MemberDraft,
         attributes: Attributes,

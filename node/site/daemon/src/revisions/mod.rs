@@ -47,12 +47,20 @@ use godwit_protocol::{ContainerId, ImageId, Millis, Signed};
 pub(crate) use owner::Prepared;
 
 use crate::admission::{Principal, Way};
-use crate::commands::Commands;
-use crate::commands::execute::privileged;
+use crate::backups::Backups;
+use crate::context::SiteContext;
+use crate::deployments::Deployments;
+use crate::failover::Protector;
+use crate::handoff::ImageTransfers;
+use crate::lifecycle::Lifecycle;
+use crate::lifecycle::updates::attributes::{self, refused};
 use crate::loop_core::Completion;
+use crate::loop_core::LoopHandle;
+use crate::problem::privileged;
 use crate::problem::unknown;
+use crate::remote::Remote;
 use crate::spec::{self, Registered};
-use crate::updates::attributes::{self, refused};
+use crate::volumes::Volumes;
 
 /// The time within which the owner must begin a signed revision. It has the image by then.
 const SIGNATURE_LIFE: Millis = Millis(300_000);
@@ -60,7 +68,20 @@ const SIGNATURE_LIFE: Millis = Millis(300_000);
 /// The note on a rollback that changes nothing, as after an update of only the lasting settings.
 pub(crate) const FURTHER_BACK: &str = "`godwit history` lists the revisions, and `rollback --to N` goes further back";
 
-impl Commands {
+/// The handle of revisions, at the site that orders them and at the owner.
+pub(super) struct Revisions {
+    pub context: Arc<SiteContext>,
+    pub event_loop: LoopHandle,
+    pub remote: Arc<Remote>,
+    pub lifecycle: Lifecycle,
+    pub protector: Arc<Protector>,
+    pub backups: Arc<Backups>,
+    pub volumes: Arc<Volumes>,
+    pub images: ImageTransfers,
+    pub deployments: Arc<Deployments>,
+}
+
+impl Revisions {
     /// A container's history, from the ledger.
     pub fn revisions(&self, container: &ContainerId) -> Result<Vec<RevisionView>, ApiProblem> {
         let state = self.context.ledger.borrow().clone();
@@ -91,7 +112,7 @@ impl Commands {
         Ok(state.revisions(container).into_iter().map(view).collect())
     }
 
-    pub(crate) async fn update(
+    pub async fn update(
         self: &Arc<Self>,
         container: ContainerId,
         patch: Revise,
@@ -110,7 +131,7 @@ impl Commands {
         Ok(revised)
     }
 
-    pub(crate) async fn roll_back(
+    pub async fn roll_back(
         self: &Arc<Self>,
         container: ContainerId,
         to: Rollback,
@@ -133,7 +154,7 @@ impl Commands {
         rollback: Option<Rollback>,
         caller: &Caller,
     ) -> Result<RevisionDraft, ApiProblem> {
-        self.await_declaration().await;
+        self.context.await_declaration().await;
         let state = self.event_loop.core(|core| core.check_awake().map(|()| core.ledger.state().clone())).await??;
         if let Some(name) = state.fleet_of(&container).map(|fleet| &fleet.name) {
             return Err(ApiProblem::new(Kind::Conflict, format!("the container is a member of the fleet {name}"))
@@ -246,7 +267,7 @@ impl Commands {
         if may_wait && changes.restarts {
             revision.expires = now().after(waiting::SIGNATURE_LIFE);
         }
-        self.progress(&container.to_string(), format!("try revision {}", revision.number), 0, 0);
+        self.context.progress(&container.to_string(), format!("try revision {}", revision.number), 0, 0);
         let signed =
             Signed::sign(&state.mesh(), &self.context.key, revision).map_err(|bad| ApiProblem::failed(&bad))?;
         let order = RevisionOrder { deploy: draft.deploy.clone(), signed: Some(signed.into_signed()), ..order };
@@ -291,7 +312,9 @@ impl Commands {
         order: RevisionOrder,
     ) -> Result<T, ApiProblem> {
         let (own, operation) = (order.offered.as_ref().map(|(id, _)| *id), Operation::Revise(Box::new(order)));
-        self.ask_with_image(Target::Container(container), caller, operation, own, &container.to_string()).await
+        self.deployments
+            .ask_with_image(Target::Container(container), caller, operation, own, &container.to_string())
+            .await
     }
 
     /// Refuses a revision that may mount an anonymous volume empty whose data another site of this operator keeps. Returns notes on

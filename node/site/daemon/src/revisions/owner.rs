@@ -20,16 +20,16 @@ use serde::{Deserialize, Serialize};
 
 use super::changes::{Changes, check_fixed};
 use super::image::Stream;
-use super::{Commands, check_revisable, refused};
+use super::{Revisions, check_revisable, refused};
 use crate::activity::Request;
 use crate::admission::Way;
 use crate::lifecycle::held_volumes::lasting_names;
+use crate::lifecycle::updates::{AdmittedRevision, Failure, attributes};
 use crate::lifecycle::{Lifecycle, adoption};
 use crate::loop_core::LoopCore;
 use crate::problem::{engine, unknown, unwelcome};
 use crate::remote::wire::Frame;
 use crate::spec::{Assigned, split};
-use crate::updates::{AdmittedRevision, Failure, attributes};
 use crate::volume_names;
 
 /// The owner's answer to an order without a signature.
@@ -68,8 +68,8 @@ impl Prepared {
     }
 }
 
-impl Commands {
-    pub(crate) async fn revise_here(
+impl Revisions {
+    pub async fn revise_here(
         self: &std::sync::Arc<Self>,
         container: ContainerId,
         order: RevisionOrder,
@@ -115,7 +115,7 @@ impl Commands {
             order.trial.start_first.then(|| self.substitute_for(&state, container, &deploy)).transpose()?;
         let Some(signed) = order.signed.clone() else {
             let (ports, port_addresses) = (deploy.ports, deploy.options.network.port_addresses);
-            return self.answer(Ok(Prepared {
+            return self.remote.answer(Ok(Prepared {
                 image,
                 architecture: ARCH.to_owned(),
                 ports,
@@ -138,7 +138,7 @@ impl Commands {
         (revised.changes, revised.restarts) = (fields, restarts);
         let body = body.clone();
         if self.must_wait(&body).await {
-            return self.answer(self.defer(order, way, revised).await);
+            return self.remote.answer(self.defer(order, way, revised).await);
         }
         let revision = AdmittedRevision { spec, admitted, signed, trial: order.trial, keeps_layer };
         let (this, image, unchanged) =
@@ -147,7 +147,7 @@ impl Commands {
         let lifecycle = task.clone();
         let update =
             Box::pin(async move { this.make_revision(&lifecycle, revision, revised, order.base, old.deploy).await });
-        self.answer(match substitute.filter(|_| restarts) {
+        self.remote.answer(match substitute.filter(|_| restarts) {
             Some(deploy) => self.behind_substitute(&task, (deploy, way, image), order.trial, unchanged, update).await,
             None => match update.await {
                 // A job's run has begun since the check above.
@@ -239,7 +239,7 @@ impl Commands {
     }
 
     /// Cancels a container's update, and reports how that has ended.
-    pub(crate) async fn cancel_update(&self, container: ContainerId) -> Result<Revised, ApiProblem> {
+    pub async fn cancel_update(&self, container: ContainerId) -> Result<Revised, ApiProblem> {
         let trial = self.context.ledger.borrow().trial(&container);
         self.lifecycle.cancel_update(container, true).await?;
         let revision = self.event_loop.core(move |core| core.ledger.state().revision(&container)).await?;

@@ -19,7 +19,7 @@ use godwit_ledger::state::State;
 use godwit_protocol::{ContainerId, ImageId, SiteId, Time};
 use time::{Date, Month};
 
-use super::{Commands, stored};
+use super::{Revisions, stored};
 use crate::problem::engine;
 
 /// The owners of the containers that run an image, and the homes of the fleets that do.
@@ -30,10 +30,10 @@ fn sites_with(state: &State, image: ImageId) -> BTreeSet<SiteId> {
     owners.chain(fleets.map(|fleet| fleet.home().site)).collect()
 }
 
-impl Commands {
+impl Revisions {
     /// Lets a draft keep the `present` image if this site has an older one under the same name, and returns the note on that. A
     /// request for that very name is refused.
-    pub(crate) async fn pass_over_stale_tag(
+    pub async fn pass_over_stale_tag(
         &self,
         draft: &mut RevisionDraft,
         present: ImageId,
@@ -51,7 +51,9 @@ impl Commands {
         if !matters || draft.allows_older || !is_same_name && !is_files_name || name.contains("sha256:") {
             return Ok(None);
         }
-        let Some(own) = self.own_image(name.clone()).await.filter(|own| *own != present) else { return Ok(None) };
+        let Some(own) = self.deployments.own_image(name.clone()).await.filter(|own| *own != present) else {
+            return Ok(None);
+        };
         let Some(age) = self.staleness(own, present).await else { return Ok(None) };
         let reason = format!("this site's image {name} is {age} than the image that runs");
         let remedy = format!(
@@ -100,7 +102,7 @@ impl Commands {
     }
 
     /// Answers only for an image that the ledger places here, so that no member learns which others this site has.
-    pub(crate) async fn tell_build_time(&self, image: ImageId) -> Result<Option<Time>, ApiProblem> {
+    pub async fn tell_build_time(&self, image: ImageId) -> Result<Option<Time>, ApiProblem> {
         let sites = sites_with(&self.context.ledger.borrow(), image);
         if !sites.contains(&self.context.me) {
             return Err(ApiProblem::new(Kind::NotFound, "no container or fleet of this site runs that image"));

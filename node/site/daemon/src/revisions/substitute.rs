@@ -20,13 +20,13 @@ use godwit_protocol::container::Kind as ContainerKind;
 use godwit_protocol::{ContainerId, ImageId, Millis};
 use tokio_util::sync::CancellationToken;
 
-use super::Commands;
+use super::Revisions;
 use super::owner::rolled_back;
 use crate::activity::{Activity, Request};
 use crate::admission::Way;
+use crate::lifecycle::updates::attributes::SubstituteFor;
 use crate::lifecycle::{Lifecycle, Origin};
 use crate::loop_core::Completion;
-use crate::updates::attributes::SubstituteFor;
 
 /// The time within which the owner must begin the signed revision: after the substitute's trial and a grace period.
 pub(super) const SIGNATURE_LIFE: Millis = Millis(2 * 3_600_000);
@@ -45,7 +45,7 @@ pub(super) fn check(state: &State, container: &ContainerId, deploy: &Deploy) -> 
     }
 }
 
-impl Commands {
+impl Revisions {
     /// The deployment of a container's substitute: its new revision without the names and ports that are the container's alone.
     pub(super) fn substitute_for(
         &self,
@@ -94,7 +94,7 @@ impl Commands {
                     Err(failure) => Ok(rolled_back(unchanged, failure)),
                 };
                 // The keeper of fleets removes one that is left.
-                drop(this.dismiss(substitute).await);
+                drop(this.deployments.dismiss(substitute).await);
                 revised
             };
             let revised = revised.await;
@@ -111,18 +111,18 @@ impl Commands {
         update: impl Future<Output = T>,
     ) -> T {
         self.context.balancing.substitutes.lock().insert(container, substitute);
-        self.withdraw(container).await;
+        self.deployments.withdraw(container).await;
         let revised = update.await;
         self.context.balancing.substitutes.lock().remove(&container);
         revised
     }
 
-    pub(crate) fn has_substitutes(&self, state: &State) -> bool {
+    pub fn has_substitutes(&self, state: &State) -> bool {
         state.containers_of(&self.context.me).any(|(id, _)| state.container_attributes(id).has::<SubstituteFor>())
     }
 
     /// This site's substitutes whose update has no task.
-    pub(crate) fn stray_substitutes(&self, state: &State) -> Vec<ContainerId> {
+    pub fn stray_substitutes(&self, state: &State) -> Vec<ContainerId> {
         let is_stray = |SubstituteFor(its)| !self.context.claims.has(&its, Activity::StartFirst);
         let own = state.containers_of(&self.context.me).map(|(id, _)| *id);
         own.filter(|id| state.container_attributes(id).get().is_some_and(is_stray)).collect()

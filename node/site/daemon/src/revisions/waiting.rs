@@ -22,11 +22,11 @@ use godwit_protocol::record::revision::Revision;
 use godwit_protocol::{ContainerId, Hash, Millis, Signed};
 use tokio::sync::mpsc;
 
-use super::{Commands, refused};
+use super::{Revisions, refused};
 use crate::activity::Request;
 use crate::admission::{ADMIN_MARK, Principal, Way};
-use crate::jobs::is_job;
 use crate::keeper::{Backoffs, Next, Outcome, Retry, Tasks, changes};
+use crate::lifecycle::jobs::is_job;
 use crate::problem::{unknown, unsaved};
 use crate::waiting_revisions::{OrderingUser, WaitingRevision};
 
@@ -47,7 +47,7 @@ struct Attempts {
     backoffs: Backoffs<ContainerId>,
 }
 
-impl Commands {
+impl Revisions {
     /// Whether a revision would end a job's run, and its signer lets it wait.
     pub(super) async fn must_wait(&self, revision: &Revision) -> bool {
         let is_job = is_job(&self.context.ledger.borrow(), &revision.container);

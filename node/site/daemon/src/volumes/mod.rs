@@ -3,6 +3,7 @@
 //! A command changes one side, the ledger or the disk, and [`upkeep`] makes the other follow. So a command that is interrupted, or
 //! given while the site is cut off, needs no recovery of its own.
 
+mod caller;
 mod drain;
 pub mod expiry;
 mod list;

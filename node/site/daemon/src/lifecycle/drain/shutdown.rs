@@ -50,7 +50,7 @@ impl Lifecycle {
 /// Puts the remaining containers to sleep or stops them, after the event loop has ended. The shutdown's signal came at `began`.
 pub(crate) async fn end_containers(context: &SiteContext, platform: &Platform, began: Instant) {
     if context.config.sleep_on_shutdown {
-        crate::sleep::sleep_until_boot(context, platform, began).await;
+        crate::lifecycle::sleep::sleep_until_boot(context, platform, began).await;
     }
     // A job may answer its stop signal with exit code 0, although its run is not complete.
     let local: Vec<_> = context.ledger.borrow().containers_of(&context.me).map(|(id, _)| *id).collect();

@@ -17,9 +17,9 @@ use tracing::warn;
 
 use super::work::CpuUse;
 use crate::activity::{Activity, Request};
-use crate::jobs::is_job;
 use crate::keeper::{Backoffs, Next, Outcome, Retry, Tasks, changes};
 use crate::lifecycle::Lifecycle;
+use crate::lifecycle::jobs::is_job;
 use crate::problem::engine;
 
 const TICK: Duration = Duration::from_secs(1);

@@ -9,8 +9,8 @@ use godwit_containers::containers::SleepOps;
 use godwit_ledger::state::State;
 use godwit_protocol::{Address, ContainerId};
 
-use crate::jobs::is_job;
 use crate::lifecycle::Lifecycle;
+use crate::lifecycle::jobs::is_job;
 
 /// The thousandths of a core from which a container computes. The timers of idle servers take less.
 const COMPUTING_M: u32 = 50;

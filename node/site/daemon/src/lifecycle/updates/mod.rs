@@ -15,7 +15,6 @@
 pub mod attributes;
 mod conclusion;
 mod monitor;
-pub mod revise;
 mod trial;
 
 use std::collections::BTreeMap;

@@ -18,8 +18,8 @@ use serde_json::{Value, json};
 use super::*;
 use crate::lifecycle::pod::PodReport;
 use crate::reads::Reception;
+use crate::revisions::Prepared;
 use crate::services::Services;
-use crate::updates::revise::Prepared;
 
 const MESH: MeshId = MeshId([0xee; 32]);
 const NONCE: Hash = Hash([0x0c; 32]);
