@@ -112,7 +112,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     host.stop(api).await;
     let host::Exit::Stop(began) = exit else { return reexec() };
     if systemd::is_shutting_down().await {
-        drain::end_containers(&context, &platform, began).await;
+        lifecycle::drain::end_containers(&context, &platform, began).await;
     }
     Ok(())
 }

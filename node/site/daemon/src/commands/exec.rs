@@ -22,11 +22,10 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio_util::sync::CancellationToken;
 
 use super::Commands;
-use super::execute::privileged;
 use crate::activity::{Claim, Request};
 use crate::admission::{Principal, Way};
 use crate::loop_core::LoopCore;
-use crate::problem::{engine, stopping};
+use crate::problem::{engine, privileged, stopping};
 use crate::remote::wire::Frame;
 use crate::remote::{QUEUE_MAX, Session};
 

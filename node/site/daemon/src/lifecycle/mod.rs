@@ -54,7 +54,7 @@ pub(super) struct LifecycleHost {
     pub endings: Endings,
     pub supervisor: Supervisor,
     boot_order: boot_order::BootOrder,
-    pub updates: crate::lifecycle::updates::Updates,
+    pub updates: updates::Updates,
     /// The containers that are being stopped because the ledger has refused their pending changes.
     stopping: std::collections::BTreeSet<godwit_protocol::ContainerId>,
     /// The failover's part of this site's report, as of the last [`Self::report`].
@@ -70,7 +70,7 @@ pub(super) struct Lifecycle {
     remote: Arc<Remote>,
     volume_locks: held_volumes::VolumeLocks,
     failures: reconcile::LastFailures,
-    pub reserved: crate::lifecycle::sleep::Reserved,
+    pub reserved: sleep::Reserved,
     /// The task for which this handle makes its requests.
     pub holder: Option<Holder>,
 }
@@ -100,7 +100,7 @@ impl LifecycleHost {
         tokio::spawn(async move { handle.finish_removals().await });
         let Lifecycle { protector, remote, .. } = self.handle.clone();
         Arc::clone(&protector).keep_owed();
-        protector.follow_revisions(remote, crate::lifecycle::updates::attributes::covers);
+        protector.follow_revisions(remote, updates::attributes::covers);
         self.handle.clone().forget_retired();
         self.handle.revive_all(core, self.endings.finished(core));
     }

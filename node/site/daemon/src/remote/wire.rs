@@ -15,7 +15,7 @@
 use godwit_api::error::ApiProblem;
 pub use godwit_api::error::UNKNOWN_COMMAND;
 use godwit_api::operation::Local;
-pub use godwit_api::operation::{Cursor, Intent, Operation, Scope, Serve, VolumeScope};
+pub use godwit_api::operation::{Cursor, Operation};
 use godwit_api::view::{ExecOutput, LogLine};
 use godwit_protocol::actor::Actor;
 use godwit_protocol::bounded::{List, Text};

@@ -255,7 +255,7 @@ impl Revisions {
     pub(super) async fn fit_revision(&self, present: &Deploy, deploy: Deploy) -> Result<Deploy, ApiProblem> {
         let cpu_m = deploy.cpu_m;
         let checked = Deploy { cpu_m: if cpu_m == present.cpu_m { MilliCpu(0) } else { cpu_m }, ..deploy };
-        Ok(Deploy { cpu_m, ..self.fit_to_host(checked).await? })
+        Ok(Deploy { cpu_m, ..self.deployments.fit_to_host(checked).await? })
     }
 
     async fn check_new_ports(
@@ -267,7 +267,7 @@ impl Revisions {
             let checked = match port.addresses(&new.options.network)[..] {
                 _ if old.ports.iter().any(|its| its.is_at(&port)) => Ok(()),
                 [None] if !self.protector.is_port_free(port).await => Err(ErrorKind::PortTaken(port.site)),
-                _ => port.check_free(&new.options.network),
+                _ => port.check_free(&new.options.network).map_err(ErrorKind::from),
             };
             checked.map_err(|cause| ApiProblem::new(Kind::Conflict, cause.to_string()))?;
         }

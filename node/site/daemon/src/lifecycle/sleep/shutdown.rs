@@ -7,7 +7,7 @@ use godwit_containers::ErrorKind;
 use godwit_protocol::ContainerId;
 use godwit_protocol::capacity::Platform;
 use godwit_protocol::protection::Recovery;
-use tracing::{info, warn};
+use tracing::info;
 
 use crate::activity::Request;
 use crate::context::SiteContext;

@@ -5,6 +5,7 @@ use std::fmt::Debug;
 use godwit_api::error::Kind;
 use godwit_api::operation::revision::{ImageChoice, TrialOptions};
 use godwit_api::operation::{ImageAction, RevisionOrder};
+use godwit_api::operation::{Intent, Serve, VolumeScope};
 use godwit_api::view::{
     Base64, CheckView, Deploy, Exec, ExecInput, FileAction, OnSiteLoss, Revised, SiteImages, SpecView, Stream,
     TerminalSize, Updated, UsagePoint, UsageView,
