@@ -34,7 +34,7 @@ const POLL: Duration = Duration::from_millis(200);
 const SPARE_BYTES: u64 = 256 << 20;
 
 /// A checkpoint on the local disk.
-pub(super) struct Captured {
+pub(crate) struct Captured {
     pub saved: Saved,
     /// The ledger's state of that time.
     pub state: State,

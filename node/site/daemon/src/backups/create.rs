@@ -115,7 +115,7 @@ impl Backups {
     }
 
     /// Notes the outcome of an attempt for all members. A conflict, such as a handoff, passes by itself and is no failure.
-    pub(crate) async fn record(
+    pub(super) async fn record(
         &self,
         container: ContainerId,
         store: &str,
@@ -148,7 +148,7 @@ impl Backups {
     }
 
     /// Takes a backup, unless the schedule has one of the same state.
-    pub(crate) async fn take(
+    pub(super) async fn take(
         self: &Arc<Self>,
         container: ContainerId,
         (store, writer): (&BackupStore, &mut Writer),

@@ -86,7 +86,7 @@ impl Backups {
 }
 
 /// Runs `restic restore` with a lock. A store that is full, read-only, or locked by a site that may be lost is read without one.
-pub(crate) async fn restore(restic: &Restic<'_>, id: &str, directory: &Path) -> Result<String, Failure> {
+pub(super) async fn restore(restic: &Restic<'_>, id: &str, directory: &Path) -> Result<String, Failure> {
     let target = format!("--target={}", directory.display());
     let mut arguments = vec!["restore", "--quiet", id, &target];
     arguments.extend(restic.run(&["restore", "--help"]).await?.contains("--sparse").then_some("--sparse"));

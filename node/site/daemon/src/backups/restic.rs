@@ -166,7 +166,7 @@ pub(super) fn remove_stale_keys(run_dir: &Path) {
 /// restic, set up for one store.
 pub struct Restic<'a> {
     context: &'a SiteContext,
-    pub(crate) store: &'a BackupStore,
+    pub(super) store: &'a BackupStore,
     pub(super) locks: Arc<Mutex<SeenLocks>>,
     /// The keys and the settings of ssh, in the run directory.
     files: TempDir,
@@ -208,7 +208,7 @@ impl<'a> Restic<'a> {
     }
 
     /// The host name in this site's locks.
-    pub(crate) fn hostname(&self) -> String {
+    pub(super) fn hostname(&self) -> String {
         format!("godwit-{}", self.context.me.short())
     }
 

@@ -112,7 +112,7 @@ impl Backups {
     }
 
     /// Changes a container's record. An edit that changes nothing is neither written nor passed on.
-    pub(crate) async fn note(&self, container: ContainerId, edit: impl FnOnce(&mut BackupRecord)) {
+    pub(super) async fn note(&self, container: ContainerId, edit: impl FnOnce(&mut BackupRecord)) {
         let changed = self.change(|book| {
             let before = book.records.get(&container).cloned().unwrap_or_default();
             let mut after = before.clone();

@@ -59,7 +59,7 @@ fn project_of(attributes: &Attributes) -> Option<String> {
 }
 
 /// The services of a container's project.
-pub(crate) fn services(state: &State, container: &ContainerId) -> BTreeSet<String> {
+pub(super) fn services(state: &State, container: &ContainerId) -> BTreeSet<String> {
     let project = project_of(state.container_attributes(container));
     project.map(|name| services_in(state, &name, state.home(container).as_ref())).unwrap_or_default()
 }
@@ -77,7 +77,7 @@ pub(crate) fn services_in(state: &State, project: &str, home: Option<&Home>) -> 
 }
 
 impl Backups {
-    pub(crate) async fn surroundings(&self, state: &State, container: &ContainerId) -> Surroundings {
+    pub(super) async fn surroundings(&self, state: &State, container: &ContainerId) -> Surroundings {
         let fleet = self.fleet_request(state, container).await;
         Surroundings { services: services(state, container), fleet, revision: MemberRevision::of(state, container) }
     }
