@@ -92,7 +92,7 @@ fn a_sleeper_wakes_for_a_deployment_and_when_the_policy_changes() {
     assert_eq!(mesh.run(10).asleep(), [B, C]);
     assert_eq!(mesh.deploy(B, 1).run(1).asleep(), [C]);
     let unset = crate::parameters::Setting { key: Text::clipped("policy"), value: None };
-    mesh.commit(Event::Amended { change: crate::record::amendment::MeshChange::Parameters(List::first([unset])) });
+    mesh.commit(Event::Amended { change: MeshChange::Parameters(List::first([unset])) });
     assert_eq!(mesh.run(10).asleep(), []);
 }
 

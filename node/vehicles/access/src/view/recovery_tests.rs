@@ -3,9 +3,9 @@
 use godwit_ledger::light::certified_record::CertifiedRecord;
 use godwit_ledger::light::validator_chain::{ValidatorChain, link};
 use godwit_ledger::recover;
-use godwit_ledger::testing::{Mesh, client_key, key, member, site};
+use godwit_ledger::testing::{Mesh, client_key, key, member, register, site};
 use godwit_protocol::attributes::Attributes;
-use godwit_protocol::operator::Mandate;
+use godwit_protocol::operator::{Home, Mandate};
 use godwit_protocol::parameters::Setting;
 use godwit_protocol::record::amendment::MeshChange;
 use godwit_protocol::record::client::{ClientChange, ClientRecord};
@@ -28,6 +28,12 @@ fn declare(mesh: &mut Mesh, n: u8) {
     let mandate = Signed::sign(&mesh.state.mesh(), &key(OPERATOR), Mandate { site: site(n), commands: true });
     let declaration = Declaration { mandate: Some(mandate.unwrap().into_signed()), ..Declaration::default() };
     mesh.say(n, TrustChange::Declare(declaration).into());
+}
+
+/// Site 0's registration of container `n`, under a tenant of its own because all have one name.
+fn registration(n: u8) -> Message {
+    let home = Home { site: site(0), mandate: None, tenant: Some(Text::clipped(&format!("tenant-{n}"))) };
+    Message::Register(register(n)).with_attributes(Attributes::default().with(&home))
 }
 
 fn enrolled() -> Mesh {
@@ -81,8 +87,8 @@ fn update(mesh: &Mesh, view: &View, response: &[u8], hash: Option<Hash>) -> Resu
 fn a_client_follows_its_operators_recovery_also_below_its_height_and_never_goes_back() {
     let mut mesh = enrolled();
     let (_, recovered) = recovery(&mesh, OPERATOR);
-    mesh.say(0, mesh.registration(0, 1));
-    mesh.say(0, mesh.registration(0, 2));
+    mesh.say(0, registration(1));
+    mesh.say(0, registration(2));
     let view = update(&mesh, &view_of(&mesh), &recovered, None).unwrap().unwrap();
     assert_eq!(view.height(), Height(3));
     assert!(view.updated(&genesis(&mesh), &Query::default(), &recovered).unwrap().is_some());
@@ -104,7 +110,7 @@ fn a_recovery_from_an_earlier_membership_needs_its_hash() {
     let promotion = mesh.membership(mesh.state.membership_epoch(), Change::Put(member(4, Role::Validator)), &[0, 1, 2]);
     mesh.say(0, promotion);
     mesh.signers = vec![0, 1, 2, 3];
-    mesh.say(0, mesh.registration(0, 1));
+    mesh.say(0, registration(1));
     let view = view_of(&mesh);
     assert!(update(&mesh, &view, &recovered, None).unwrap_err().recovery().is_some());
     assert!(update(&mesh, &view, &recovered, Some(hash)).unwrap().is_some());
@@ -121,6 +127,6 @@ fn a_client_verifies_what_two_of_three_decide_after_a_seat_has_passed_on() {
     let seating = Seating { seated: List::first([site(4)]), unseated: List::first([site(2)]) };
     mesh.say(0, mesh.amendment(MeshChange::Seats(seating), &[0, 1]));
     mesh.signers = vec![0, 4];
-    mesh.say(0, mesh.registration(0, 1));
+    mesh.say(0, registration(1));
     assert_eq!(view_of(&mesh).height(), mesh.state.height());
 }
