@@ -161,8 +161,7 @@ impl World {
     pub(super) fn spread_capacity(&mut self, at: usize, capacity: Capacity) {
         let signed =
             Arc::new(Signed::sign(&self.mesh, &self.hosts[at].key, self.completed(at, capacity)).expect("small"));
-        let mut news = News::default();
-        news.capacity = Some((*signed).clone().into_signed());
+        let news = News { capacity: Some((*signed).clone().into_signed()), ..News::default() };
         self.near[at].last.capacity.clone_from(&news.capacity);
         if !self.tell_audience(at, &news) {
             self.gossip(at, |to| Happening::Hear(to, Arc::clone(&signed)));
@@ -171,8 +170,7 @@ impl World {
 
     pub(super) fn spread_announcement(&mut self, at: usize, announcement: Announcement) {
         let signed = Arc::new(Signed::sign(&self.mesh, &self.hosts[at].key, announcement).expect("small"));
-        let mut news = News::default();
-        news.announcement = Some((*signed).clone().into_signed());
+        let news = News { announcement: Some((*signed).clone().into_signed()), ..News::default() };
         self.near[at].last.announcement.clone_from(&news.announcement);
         if !self.tell_audience(at, &news) {
             self.gossip(at, |to| Happening::Announced(to, Arc::clone(&signed)));

@@ -48,15 +48,16 @@ fn describe(seen: &ContainerView, spec: &Spec, capabilities: u64, root: &Path, e
     fresh.page_size = rustix::param::page_size() as u64;
     let external: BTreeMap<_, _> = external.iter().map(|pair| (seen.resolve(destination(&pair.0)), pair)).collect();
     for mount in &seen.mounts {
-        let mut given = FreshMount::default();
-        given.point = unescaped(mount.mount_point.as_os_str().as_bytes());
-        given.root = unescaped(mount.root.as_bytes());
-        given.file_system.clone_from(&mount.fs_type);
-        given.flags = restrictions(mount);
-        let pair = str::from_utf8(&given.point).ok().and_then(|point| external.get(point));
-        given.key = pair.map(|(key, _)| key.clone());
-        given.files = if given.point == b"/" { Some(root.to_owned()) } else { pair.map(|(_, path)| path.into()) };
-        fresh.mounts.push(given);
+        let point = unescaped(mount.mount_point.as_os_str().as_bytes());
+        let pair = str::from_utf8(&point).ok().and_then(|point| external.get(point));
+        fresh.mounts.push(FreshMount {
+            root: unescaped(mount.root.as_bytes()),
+            file_system: mount.fs_type.clone(),
+            flags: restrictions(mount),
+            key: pair.map(|(key, _)| key.clone()),
+            files: if point == b"/" { Some(root.to_owned()) } else { pair.map(|(_, path)| path.into()) },
+            point,
+        });
     }
     Ok(fresh)
 }

@@ -64,7 +64,6 @@ impl ScheduleArgs {
                 keep_daily: self.backup_keep_daily.unwrap_or_default(),
                 keep_weekly: self.backup_keep_weekly.unwrap_or_default(),
                 keep_monthly: self.backup_keep_monthly.unwrap_or_default(),
-                ..BackupCalendar::default()
             };
             let mut schedule = BackupSchedule {
                 store: self.backup_store.clone().unwrap_or_default(),
@@ -72,7 +71,6 @@ impl ScheduleArgs {
                 keep: self.backup_keep.unwrap_or(BackupSchedule::default().keep),
                 memory: self.backup_memory.unwrap_or_default(),
                 calendar,
-                ..BackupSchedule::default()
             };
             schedule.complete();
             schedule

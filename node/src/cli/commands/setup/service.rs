@@ -9,8 +9,7 @@ use std::time::Duration;
 
 use godwit_config::storage::layout::{DETACHED_LOG, DETACHED_PID};
 use godwit_config::{Config, DEFAULT_FILE};
-use godwit_containers::monitor::platform::said;
-use godwit_os::deadline::scaled;
+use godwit_os::deadline::{output_of, scaled};
 use godwit_project::terminal::error::CliError;
 use godwit_project::terminal::output::Out;
 use nix::sys::signal::{Signal, kill};
@@ -45,7 +44,7 @@ fn uses_systemd(file: &Path) -> bool {
 }
 
 async fn systemctl(arguments: &[&str]) -> Result<String, CliError> {
-    said(Path::new("systemctl"), arguments, SYSTEMCTL_WAIT).await.map_err(|reason| CliError::Input {
+    output_of(Path::new("systemctl"), arguments, SYSTEMCTL_WAIT).await.map_err(|reason| CliError::Input {
         what: format!("systemctl {}", arguments.join(" ")),
         reason,
         remedy: "run as root; `journalctl -u godwit` shows the site's log".to_owned(),
@@ -105,7 +104,7 @@ pub(super) async fn has_failed(config: &Config) -> bool {
 pub(super) async fn failure(reason: &str, config: &Config) -> CliError {
     let log = match detached(config) {
         Some(_) => fs::read_to_string(config.data_dir.join(DETACHED_LOG)).ok(),
-        None => said(Path::new("journalctl"), &["-u", "godwit", "-n", "50", "-o", "cat"], STOP_WAIT).await.ok(),
+        None => output_of(Path::new("journalctl"), &["-u", "godwit", "-n", "50", "-o", "cat"], STOP_WAIT).await.ok(),
     };
     let lines: Vec<&str> = log.iter().flat_map(|log| log.lines()).collect();
     CliError::Input {

@@ -67,10 +67,8 @@ impl Session {
         let names = named.iter().chain(heard.iter().map(|(name, _)| name));
         let names = names.map(String::as_str);
         let names = names.clone().chain(names.filter_map(godwit_signals::short_cell_id));
-        let mut query = Query::default();
-        query.transmitters = List::first(names.filter_map(|name| Text::new(&name.to_lowercase()).ok()));
-        (query.serving, query.position) = (self.serving(), *last_position);
-        query
+        let transmitters = List::first(names.filter_map(|name| Text::new(&name.to_lowercase()).ok()));
+        Query { serving: self.serving(), transmitters, position: *last_position, known: None }
     }
 
     /// The site that the radio is attached to.
