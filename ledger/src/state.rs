@@ -3,6 +3,7 @@
 //! Invariant: two states with the same root behave the same. The indexes are outside the root and derived from it.
 //! Invariant: a [`State`] is always sealed: its root is that of its content. Only one with [pending changes](crate::pending) keeps
 //! the root of its last block.
+//! Invariant: a block's work does not grow with the state.
 
 mod agreements;
 mod auction;

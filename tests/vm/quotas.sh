@@ -1,5 +1,5 @@
 # shellcheck shell=bash disable=SC2154,SC2034 # tests/vm.sh and initramfs.sh set logs and small, and read arch
-# Runs the tests of node/util/disk on XFS and ext4 with project quotas, in a small guest.
+# Runs the tests of node/util/os on XFS and ext4 with project quotas, in a small guest.
 
 test_quotas() {
   local arch=amd64 program system

@@ -1,6 +1,8 @@
 //! Compresses the frames of one stream with zstd, at the level that its link leaves time for.
 //!
 //! Each frame is compressed by itself, so a reader needs no state and no knowledge of the level.
+//!
+//! Invariant: a frame is unpacked only to its stated size.
 
 mod policy;
 

@@ -2,6 +2,8 @@
 //!
 //! `NAME` and `NAME.godwit` resolve to a container's IPv4 address, and its addresses back to `NAME.godwit`. Other queries go to
 //! the upstream servers unchanged. Without an answer from those the query is refused, so that the resolver asks its next server.
+//!
+//! Invariant: knows nothing of the ledger.
 
 mod turns;
 

@@ -9,6 +9,9 @@
 //!
 //! Non-goal: reliable or exactly-once delivery. A packet that is lost between handovers stays lost, and one whose
 //! acknowledgement a handover cuts off arrives twice.
+//!
+//! Invariant: a packet passes only between a client and a container that names it.
+//! Invariant: a view does not grow with the changes of the validators.
 
 pub mod backlog;
 pub mod channel;

@@ -22,6 +22,8 @@
 //!     Ok(())
 //! }
 //! ```
+//!
+//! Invariant: links neither consensus nor RocksDB.
 #![warn(missing_docs)]
 
 pub mod events;
