@@ -38,14 +38,14 @@ const CONTAINERS: Layers = &[
     &["config"],
     &["migration"],
     &["admission"],
-    &["api_socket", "exec", "image", "logs", "network", "tree_move"],
+    &["api_socket", "exec", "image", "logs", "tree_move"],
     &["blocking", "disk", "oci_runtime", "systemd", "types"],
     &["error"],
     &["spec"],
-    &["copy", "monitor"],
+    &["monitor"],
 ];
 
-/// `docs/architecture.md` describes these floors.
+/// `docs/architecture.md` describes these floors, and those of [`CORE`].
 const DAEMON: Layers = &[
     &["offline"],
     &["start"],
@@ -58,7 +58,10 @@ const DAEMON: Layers = &[
     &["deployments"],
     &["reads", "load"],
     &["services", "membership", "kubernetes", "entry"],
-    &["volumes"],
+];
+
+const CORE: Layers = &[
+    &["findings", "volumes"],
     &["lifecycle", "backups"],
     &["failover"],
     &["passages"],
@@ -89,7 +92,8 @@ const DAEMON: Layers = &[
 
 /// The crates whose modules have layers, and the module `cli` of `godwit`. An item that such a root defines itself needs a layer as
 /// soon as a child imports it.
-const NESTED: &[(&str, Layers)] = &[("cli", CLI), ("containers", CONTAINERS), ("daemon", DAEMON), ("project", PROJECT)];
+const NESTED: &[(&str, Layers)] =
+    &[("cli", CLI), ("containers", CONTAINERS), ("core", CORE), ("daemon", DAEMON), ("project", PROJECT)];
 
 /// Lines of a file, without its tests.
 const LINES_MAX: usize = 600;
@@ -119,8 +123,8 @@ fn no_command_imports_another() {
 
 #[test]
 fn features_add_no_methods_to_the_event_loop() {
-    let files = product_files("node/site/daemon/src/");
-    for (name, directory) in [("Host", "host/"), ("LoopCore", "loop_core/")] {
+    let files = product_files("node/site/");
+    for (name, directory) in [("Host", "daemon/src/host/"), ("LoopCore", "core/src/loop_core/")] {
         let found = files_with_impl(&files, name);
         let is_contained = found.iter().all(|path| path.starts_with(directory));
         assert!((1..=8).contains(&found.len()) && is_contained, "`impl {name}` is in {found:#?}");
@@ -149,6 +153,7 @@ fn an_import_in_the_wrong_direction_is_found_however_it_is_written() {
         let facade = "pub use doctor::Check; pub use error::{Error, ErrorKind};";
         let files = [
             ("cli/mod.rs", ""),
+            ("core/mod.rs", ""),
             ("daemon/mod.rs", ""),
             ("project/mod.rs", ""),
             ("containers/mod.rs", facade),
@@ -156,25 +161,25 @@ fn an_import_in_the_wrong_direction_is_found_however_it_is_written() {
         ];
         violations(&parse_all(&files), NESTED)
     };
-    assert_eq!(check("daemon/spec.rs", "use crate::host::Host;"), ["daemon/spec.rs: spec must not import host"]);
+    assert_eq!(check("daemon/reads.rs", "use crate::host::Host;"), ["daemon/reads.rs: reads must not import host"]);
     for (path, wrong) in [
-        ("daemon/disk/mod.rs", "use crate::{spec, host::{self, Host as Loop}};"),
-        ("daemon/disk/mod.rs", "use super::host::*;"),
-        ("daemon/disk/stop.rs", "fn f<'a>(_: &'a str) { let _ = ('\"', crate::host::run()); }"),
-        ("daemon/disk/stop.rs", "mod inner { use super::super::super::host; }"),
-        ("daemon/disk/stop.rs", "#[cfg(test)]\nmod tests;\nuse crate::host;"),
-        ("daemon/disk/stop.rs", "fn f(_: Vec<crate::host::Host>) {}"),
-        ("daemon/disk/stop.rs", "fn f() { warn!(a = %g([crate::host::name::<u8>()]), \"text\"); }"),
-        ("daemon/disk/stop.rs", "fn f() { select! { _ = g() => { use crate::{spec, host}; } } }"),
-        ("daemon/disk/stop.rs", "macro_rules! m { ($name:ident) => { $crate::host::$name }; }"),
-        ("daemon/disk/stop.rs", "#[schema(value_type = super::super::host::Host)] struct S;"),
-        ("daemon/disk/stop.rs", "use crate::journal;"),
-        ("daemon/failover/copy.rs", "use crate::lifecycle::Lifecycle;"),
-        ("daemon/failover/copy.rs", "use crate::lifecycle::sleep::observation;"),
-        ("daemon/lifecycle/updates/trial.rs", "use crate::revisions::Prepared;"),
+        ("daemon/reads/mod.rs", "use crate::{services, host::{self, Host as Loop}};"),
+        ("daemon/reads/mod.rs", "use super::host::*;"),
+        ("daemon/reads/stop.rs", "fn f<'a>(_: &'a str) { let _ = ('\"', crate::host::run()); }"),
+        ("daemon/reads/stop.rs", "mod inner { use super::super::super::host; }"),
+        ("daemon/reads/stop.rs", "#[cfg(test)]\nmod tests;\nuse crate::host;"),
+        ("daemon/reads/stop.rs", "fn f(_: Vec<crate::host::Host>) {}"),
+        ("daemon/reads/stop.rs", "fn f() { warn!(a = %g([crate::host::name::<u8>()]), \"text\"); }"),
+        ("daemon/reads/stop.rs", "fn f() { select! { _ = g() => { use crate::{services, host}; } } }"),
+        ("daemon/reads/stop.rs", "macro_rules! m { ($name:ident) => { $crate::host::$name }; }"),
+        ("daemon/reads/stop.rs", "#[schema(value_type = super::super::host::Host)] struct S;"),
+        ("daemon/reads/stop.rs", "use crate::journal;"),
+        ("core/failover/copy.rs", "use crate::lifecycle::Lifecycle;"),
+        ("core/failover/copy.rs", "use crate::lifecycle::sleep::observation;"),
+        ("daemon/deployments/host.rs", "use crate::revisions::Prepared;"),
         ("containers/engine/runc/mod.rs", "use super::super::containers::Containers;"),
         ("containers/engine/mod.rs", "use super::{Check, ErrorKind};"),
-        ("containers/logs/mod.rs", "use crate::network::Range;"),
+        ("containers/logs/mod.rs", "use crate::exec::ExecSpec;"),
         ("containers/logs/mod.rs", "use crate::*;"),
         ("cli/offers.rs", "use super::commands::migrate;"),
         ("cli/offers.rs", "use crate::cli::commands::migrate;"),
@@ -184,7 +189,7 @@ fn an_import_in_the_wrong_direction_is_found_however_it_is_written() {
         assert_eq!(check(path, wrong).len(), 1, "{path}: {wrong}");
     }
     for (path, right) in [
-        ("daemon/fleets/turns.rs", "use crate::{lifecycle::updates::{self, Failure}, revisions::Prepared};"),
+        ("daemon/fleets/turns.rs", "use crate::{deployments::host::{self, Failure}, revisions::Prepared};"),
         (
             "containers/engine/mod.rs",
             "use super::{ErrorKind, disk}; pub(in crate::lazy) fn f() {} pub(super) struct S;",

@@ -1,7 +1,7 @@
 //! Proposes an amendment of the mesh, and adds this site's approval to a printed one.
 
 use godwit_api::view::{Appended, MeshView, ProposedChange};
-use godwit_daemon::mesh_change;
+use godwit_daemon_core::history::describe::mesh_change;
 use godwit_project::client::ApiClient;
 use godwit_project::terminal::error::{ApiError, CliError};
 use godwit_project::terminal::output::Out;

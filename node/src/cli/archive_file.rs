@@ -8,7 +8,7 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use godwit_api::view::FileAction;
 use godwit_copy::volume;
-use godwit_daemon::stop_signals::StopSignals;
+use godwit_daemon_core::stop_signals::StopSignals;
 use godwit_project::client::ApiClient;
 use godwit_project::files::remote::RemoteFiles;
 use godwit_project::terminal::error::CliError;

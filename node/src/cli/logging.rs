@@ -36,8 +36,19 @@ const TARGETS: [(&str, &str); 19] = [
     ("godwit::storage", "godwit_config::storage"),
 ];
 
+/// A directive that begins with the first text also holds for the crate of the second, which has a part of that code.
+const SPLIT: [(&str, &str); 3] = [
+    ("godwit_daemon::", "godwit_daemon_core::"),
+    ("godwit_containers=", "godwit_dataplane="),
+    ("godwit_containers::network", "godwit_dataplane"),
+];
+
 fn with_targets(filter: &str) -> String {
-    TARGETS.iter().fold(filter.to_owned(), |filter, (module, target)| filter.replace(module, target))
+    let filter = TARGETS.iter().fold(filter.to_owned(), |filter, (module, target)| filter.replace(module, target));
+    let copies = filter.split(',').flat_map(|directive| {
+        SPLIT.iter().filter_map(|(whole, part)| Some(format!("{part}{}", directive.strip_prefix(whole)?)))
+    });
+    copies.chain([filter.clone()]).collect::<Vec<_>>().join(",")
 }
 
 /// Starts logging. A second call changes nothing: the first one's subscriber stays.
@@ -90,6 +101,9 @@ mod tests {
     fn a_filter_on_released_modules_names_their_crates() {
         let filter =
             super::with_targets("godwit=info,godwit::runtime::engine=trace,godwit::daemon::lifecycle::job=off");
-        assert_eq!(filter, "godwit=info,godwit_containers::engine=trace,godwit_daemon::lifecycle::jobs=off");
+        assert_eq!(
+            filter,
+            "godwit_daemon_core::lifecycle::jobs=off,godwit=info,godwit_containers::engine=trace,godwit_daemon::lifecycle::jobs=off"
+        );
     }
 }

@@ -9,7 +9,7 @@ use prometheus_client::registry::Registry;
 use super::Page;
 
 pub fn page() -> Page {
-    let mut page = Page::new("Metrics", "node/site/daemon/src/metrics.rs and node/network/peers/src/metrics.rs");
+    let mut page = Page::new("Metrics", "node/site/core/src/metrics.rs and node/network/peers/src/metrics.rs");
     page.block(
         "A site serves its metrics at `GET /metrics` of its [API](api.md), in the OpenMetrics text format. To scrape them\n\
          over TCP, set `api_listen` and `api_token_file` in the [settings](settings.md#api). Counters start at zero when\n\
@@ -17,7 +17,7 @@ pub fn page() -> Page {
     );
     page.code("sh", "curl --unix-socket /run/godwit/api.sock http://localhost/metrics");
 
-    let daemon = godwit_daemon::metrics::Metrics::default();
+    let daemon = godwit_daemon_core::metrics::Metrics::default();
     daemon.create_sample_series();
     section(&mut page, "Ledger and migrations", |registry| daemon.register(registry));
 

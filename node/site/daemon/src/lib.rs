@@ -3,65 +3,23 @@
 //! Its modules form floors, and each imports only from the floors below. `docs/architecture.md` describes them, and
 //! `tests/local/layout.rs` enforces them.
 
-mod access;
-mod activity;
-mod admission;
-mod advice;
 mod backup_commands;
-mod backups;
-pub mod checkpoint_space;
-mod clients;
 mod commands;
-mod constraints;
-mod context;
 mod deployments;
-mod disk;
-mod drain_book;
 mod entry;
-#[allow(clippy::disallowed_methods)] // The ledger's recovery is the claim.
-mod failover;
-mod failures;
 mod fleets;
-mod gate;
-mod gossip;
-#[allow(clippy::disallowed_methods)] // The ledger's offer is the claim.
-mod handoff;
-mod history;
 mod host;
-mod identity;
-mod images;
-mod keeper;
 mod kubernetes;
-mod lan;
-mod lifecycle;
 mod load;
-mod loop_core;
 mod membership;
-mod mesh_clock;
-pub mod metrics;
 pub mod observer;
 mod offline;
-mod passages;
-mod ports;
-mod power;
-mod problem;
 mod reads;
 mod reboot;
-mod remote;
-mod replica;
 mod requests;
 mod revisions;
 mod services;
-mod snapshot;
-mod spec;
 mod start;
-mod states;
-pub mod stop_signals;
-mod volume_names;
-mod volume_store;
-mod volumes;
-mod waiting_revisions;
-mod warm;
 
 use std::sync::Arc;
 
@@ -70,11 +28,10 @@ use godwit_config::Config;
 use godwit_config::storage::machine::{self, Board};
 use godwit_containers::migration::helpers;
 use godwit_containers::systemd;
+use godwit_daemon_core::lifecycle;
 use godwit_ledger::replica::BadWal;
 use godwit_ledger::store::StoreError;
 use godwit_ledger::wal::WalError;
-pub use history::History;
-pub use history::describe::{mesh_change, say, summary};
 pub use membership::preview;
 pub use membership::wire as membership_wire;
 use nix::sys::wait::waitpid;

@@ -10,6 +10,10 @@ use anyhow::{Context, ensure};
 use godwit_config::storage::genesis;
 use godwit_config::{Config, LedgerLimit};
 use godwit_containers::systemd::watchdog::{self, Watchdog};
+use godwit_daemon_core::gossip::{announce, first_sequence, software};
+use godwit_daemon_core::history::History;
+use godwit_daemon_core::replica::{Ledger, Left};
+use godwit_daemon_core::stop_signals::StopSignals;
 use godwit_ledger::recover::Accepted;
 use godwit_ledger::replica::{Input, LedgerMessage, Unfollowed};
 use godwit_net::{Endpoint, NetConfig, NetEvent};
@@ -20,11 +24,6 @@ use godwit_protocol::version::{Announcement, BoundedHistory};
 use godwit_protocol::{Hash, SiteId, Time};
 use serde::Serialize;
 use tracing::{debug, info, warn};
-
-use super::gossip::{announce, first_sequence, software};
-use super::history::History;
-use super::replica::{Ledger, Left};
-use crate::stop_signals::StopSignals;
 
 /// A follower's progress in the ledger.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]

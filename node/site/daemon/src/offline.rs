@@ -15,12 +15,12 @@ use godwit_config::storage::layout::RESTARTED;
 use godwit_config::storage::machine::{self, Board, Hold};
 use godwit_containers::lazy::LazyRuntime;
 use godwit_containers::teardown;
+use godwit_daemon_core::stop_signals::StopSignals;
 use godwit_dataplane::tunnel::Tunnel;
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
 
 use super::start::engine_config;
-use crate::stop_signals::StopSignals;
 
 /// The interval at which the hold is read again.
 const POLL: Duration = Duration::from_millis(500);

@@ -27,6 +27,30 @@ use godwit_containers::lazy::LazyRuntime;
 use godwit_containers::migration::warm::WarmStore;
 use godwit_containers::monitor::machine::ThisMachine;
 use godwit_containers::{Range, monitor};
+use godwit_daemon_core::access::Access;
+use godwit_daemon_core::activity::Claims;
+use godwit_daemon_core::backups::Backups;
+use godwit_daemon_core::checkpoint_space;
+use godwit_daemon_core::context::SiteContext;
+use godwit_daemon_core::disk::{DiskKeeper, DiskParts, open_reserve};
+use godwit_daemon_core::failover::FailoverHost;
+use godwit_daemon_core::failures::Failures;
+use godwit_daemon_core::gossip::{first_sequence, software};
+use godwit_daemon_core::handoff::image_store::Images;
+use godwit_daemon_core::handoff::{Advance, Finished, HandoffDirs, Tasks};
+use godwit_daemon_core::history::History;
+use godwit_daemon_core::images::NamedImages;
+use godwit_daemon_core::keeper::Keepers;
+use godwit_daemon_core::lifecycle::{self, Lifecycle, LifecycleHost, autostart};
+use godwit_daemon_core::loop_core::{Contact, LoopCore, Records, Step};
+use godwit_daemon_core::mesh_clock::MeshClock;
+use godwit_daemon_core::metrics::Metrics;
+use godwit_daemon_core::power::Hooks;
+use godwit_daemon_core::remote::Remote;
+use godwit_daemon_core::replica::Ledger;
+use godwit_daemon_core::snapshot::Publisher;
+use godwit_daemon_core::states::{States, Subscriptions};
+use godwit_daemon_core::volumes::Volumes;
 use godwit_daemon_routing::names::NameService;
 use godwit_daemon_routing::overlay::Packets;
 use godwit_daemon_routing::port_owners::LedgerPortOwners;
@@ -51,43 +75,20 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use super::access::Access;
 use super::backup_commands::BackupCommands;
-use super::backups::Backups;
 use super::commands::{Commands, ExecSessions};
-use super::context::SiteContext;
 use super::deployments::Deployments;
-use super::disk::{DiskKeeper, DiskParts, open_reserve};
 use super::entry::EntryKeeper;
 use super::entry::lan_names::LanNames;
-use super::failover::FailoverHost;
-use super::failures::Failures;
 use super::fleets::Fleets;
-use super::gossip::{first_sequence, software};
-use super::handoff::image_store::Images;
-use super::handoff::{Advance, Finished, HandoffDirs, Tasks};
-use super::history::History;
 use super::host::{Calls, Host, Neighbours, Probes, Sources};
-use super::images::NamedImages;
-use super::lifecycle::{self, Lifecycle, LifecycleHost, autostart};
-use super::loop_core::{Contact, LoopCore, Records, Step};
 use super::membership::{Governance, Validator};
-use super::mesh_clock::MeshClock;
-use super::metrics::Metrics;
-use super::power::Hooks;
 use super::reads::{self, Reads};
 use super::reboot::Reboots;
-use super::remote::Remote;
-use super::replica::Ledger;
 use super::requests::{Backlog, Requests};
 use super::revisions::Revisions;
 use super::services::Services;
-use super::snapshot::Publisher;
-use super::states::{States, Subscriptions};
-use super::volumes::Volumes;
-use super::{checkpoint_space, kubernetes, load};
-use crate::activity::Claims;
-use crate::keeper::Keepers;
+use super::{kubernetes, load};
 
 /// A peer's gossip is stale after this many intervals: this site's own interval, or the default if that is longer.
 const STALE_INTERVALS: u64 = 3;
@@ -114,10 +115,11 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
     let gate = Gate::new(config.admission.clone());
     let runtime =
         Arc::new(LazyRuntime::new(config.engine.clone(), engine).with_warm(warm.clone()).with_gate(gate.clone()));
-    let (me, exemptions) = (SiteId::from(key.verifying_key()), super::failover::stored_exemptions(&config.data_dir));
-    let inherited =
-        super::admission::Inherited::open(&config, ledger.state(), me).context("write to the data directory")?;
-    super::lan::fence_sleepers(&config.run_dir, ledger.state(), &runtime.sleepers, &exemptions)
+    let (me, exemptions) =
+        (SiteId::from(key.verifying_key()), godwit_daemon_core::failover::stored_exemptions(&config.data_dir));
+    let inherited = godwit_daemon_core::admission::Inherited::open(&config, ledger.state(), me)
+        .context("write to the data directory")?;
+    godwit_daemon_core::lan::fence_sleepers(&config.run_dir, ledger.state(), &runtime.sleepers, &exemptions)
         .context("fence the LAN addresses of protected sleepers")?;
     tokio::spawn(Arc::clone(&runtime).keep_firewall_open());
     let measured = monitor::watch(monitor::Scope::Auto).await.context("start the load monitor")?;
@@ -138,7 +140,7 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
         stopping.clone(),
         &config.data_dir,
         is_rebuilding,
-        crate::keeper::explain,
+        godwit_daemon_core::keeper::explain,
     );
     let claims = Claims::new(runtime.clone());
     let disk_parts = |context: Weak<SiteContext>| DiskParts {
@@ -164,12 +166,12 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
         sleep_troubles: Default::default(),
         awake_because: Default::default(),
         outdated_pods: Default::default(),
-        waiting_revisions: crate::waiting_revisions::WaitingRevisions::open(&config.data_dir),
-        guest_images: crate::context::GuestImages::open(runtime.clone(), &config),
+        waiting_revisions: godwit_daemon_core::waiting_revisions::WaitingRevisions::open(&config.data_dir),
+        guest_images: godwit_daemon_core::context::GuestImages::open(runtime.clone(), &config),
         connections: watch::Sender::default(),
         lans: watch::Sender::default(),
         keepers: keepers.clone(),
-        drain: crate::drain_book::DrainBook::open(&config),
+        drain: godwit_daemon_core::drain_book::DrainBook::open(&config),
         disk: DiskKeeper::open(&config, disk_parts(context.clone())),
         retention: Arc::clone(&ledger.retention),
         me,
@@ -203,7 +205,7 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
     let site = site_machine(&context, site_config, node.as_ref(), *measured.borrow())
         .with_returns(context.config.return_after_drain)
         .with_machine(traits, context.config.one_way_moves);
-    super::identity::keep_address_book(&context);
+    godwit_daemon_core::identity::keep_address_book(&context);
     let history = admit_members(&context, &mut ledger);
     let (access, vehicles) =
         Access::start(&context.net, ledger.committed().clone(), &tunnel, context.metrics.clone(), states.clone());
@@ -224,7 +226,7 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
     let published = publisher.subscribe();
     runtime.baselines.set_site(
         context.config.baseline,
-        Box::new(move |container, first| super::passages::allowed_machines(&published, container, first)),
+        Box::new(move |container, first| godwit_daemon_core::passages::allowed_machines(&published, container, first)),
     );
     let core = LoopCore {
         context: Arc::clone(&context),
@@ -343,7 +345,7 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
     Arc::clone(&commands).keep_log_committed();
     tokio::spawn(context.stopping.clone().run_until_cancelled_owned(Arc::clone(&commands).serve(executions)));
     if node.is_none() {
-        super::lan::keep_ids(&context);
+        godwit_daemon_core::lan::keep_ids(&context);
     }
     Arc::clone(&commands).keep_declared();
     Arc::clone(&commands).constrain_inherited();
@@ -476,7 +478,7 @@ fn site_machine(
     let (config, host) = (&context.config, monitor::restore_host(&site_config.platform));
     let capabilities = Capabilities {
         software: software(),
-        streams: super::handoff::terms::announce(Protocol::versions(), context.terms, config.verification),
+        streams: godwit_daemon_core::handoff::terms::announce(Protocol::versions(), context.terms, config.verification),
         host,
     };
     let site = Site::new(site_config, first_sequence(&config.data_dir, context.started))

@@ -11,7 +11,7 @@ use godwit_config::Config;
 use godwit_config::storage::machine::{self, Board};
 use godwit_config::storage::{genesis, key};
 use godwit_containers::containers::CHECKPOINT_SPACE;
-use godwit_daemon::checkpoint_space;
+use godwit_daemon_core::checkpoint_space;
 use godwit_options::error::chain;
 use godwit_os::deadline::program::within;
 use godwit_os::deadline::scaled;

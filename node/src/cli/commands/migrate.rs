@@ -11,7 +11,7 @@ use clap::Args;
 use futures::{Stream, StreamExt};
 use godwit_api::request::Notice;
 use godwit_api::view::{ContainerView, Migrate, OfferState, OfferView, Offered, TimelineView};
-use godwit_daemon::say;
+use godwit_daemon_core::history::describe::say;
 use godwit_project::client::ApiClient;
 use godwit_project::terminal::error::{ApiError, CliError};
 use godwit_project::terminal::output::table::{bytes, moment, short, span, table};

@@ -9,7 +9,7 @@ use godwit_api::request::FOUND_MAX;
 use godwit_api::resolve::{Candidate, one};
 use godwit_api::view::ActorView;
 use godwit_config::storage::genesis;
-use godwit_daemon::History;
+use godwit_daemon_core::history::History;
 use godwit_ledger::audit::Forkable;
 use godwit_ledger::block::Height;
 use godwit_ledger::genesis::Genesis;
@@ -270,7 +270,7 @@ pub(in crate::cli) fn proof_text(proof: &VerifiedProof) -> String {
 
 /// One line about what a record says, with the names that a genesis gives.
 pub fn summary(genesis: &Genesis, message: &Message) -> String {
-    godwit_daemon::summary(message, &History::founded(genesis))
+    godwit_daemon_core::history::describe::summary(message, &History::founded(genesis))
 }
 
 #[cfg(test)]

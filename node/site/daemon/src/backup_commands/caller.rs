@@ -7,6 +7,9 @@ use godwit_api::error::ApiProblem;
 use godwit_api::operation::{Operation, Target};
 use godwit_api::tenancy::Tenancy;
 use godwit_api::view::{CreateBackup, CreatedBackup, RestoreBackup, RestoredBackup};
+use godwit_daemon_core::backups::lineage::FleetPlace;
+use godwit_daemon_core::loop_core::Completion;
+use godwit_daemon_core::remote::wire::Frame;
 use godwit_protocol::ContainerId;
 use godwit_protocol::bounded::Text;
 use serde::de::DeserializeOwned;
@@ -14,9 +17,6 @@ use tokio::sync::mpsc;
 
 use super::BackupCommands;
 use super::volume_plan::VolumePlan;
-use crate::backups::lineage::FleetPlace;
-use crate::loop_core::Completion;
-use crate::remote::wire::Frame;
 
 /// Reports a transfer to a command's sender, without keeping its stream open.
 pub(crate) fn progress_to(out: &mpsc::Sender<Frame>) -> impl Fn(u64, u64) + Send + Sync + use<> {

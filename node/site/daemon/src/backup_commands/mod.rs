@@ -1,6 +1,6 @@
 //! The commands about backups that take several steps: a backup at its container's or volume's site, a restore, and a verification.
 //!
-//! [`crate::backups`] has the stores and their format.
+//! [`godwit_daemon_core::backups`] has the stores and their format.
 
 mod caller;
 mod project;
@@ -14,16 +14,17 @@ mod volume_restore;
 
 use std::sync::Arc;
 
-use crate::backups::Backups;
-use crate::context::SiteContext;
+use godwit_daemon_core::backups::Backups;
+use godwit_daemon_core::context::SiteContext;
+use godwit_daemon_core::failover::Protector;
+use godwit_daemon_core::lifecycle::Lifecycle;
+use godwit_daemon_core::loop_core::LoopHandle;
+use godwit_daemon_core::remote::Remote;
+use godwit_daemon_core::volumes::Volumes;
+
 use crate::deployments::Deployments;
-use crate::failover::Protector;
 use crate::fleets::Fleets;
-use crate::lifecycle::Lifecycle;
-use crate::loop_core::LoopHandle;
 use crate::reads::Reads;
-use crate::remote::Remote;
-use crate::volumes::Volumes;
 
 /// The handle of the commands about backups.
 pub(super) struct BackupCommands {

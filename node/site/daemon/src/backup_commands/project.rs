@@ -14,6 +14,14 @@ use godwit_api::operation::{Operation, Target};
 use godwit_api::tenancy::Tenancy;
 use godwit_api::view::{BackupView, ContainerView, RestoreBackup, RestoreProject, RestoredProject, SlotState};
 use godwit_containers::traits::ImageOps;
+use godwit_daemon_core::backups::Found;
+use godwit_daemon_core::backups::catalog::{escaped, not_found};
+use godwit_daemon_core::backups::manifest::{Manifest, Member};
+use godwit_daemon_core::backups::naming::{overlap, summaries};
+use godwit_daemon_core::backups::selection::{Candidates, Selection, is_named_after, services_of};
+use godwit_daemon_core::backups::surroundings::{MemberRevision, services_in};
+use godwit_daemon_core::loop_core::Completion;
+use godwit_daemon_core::problem::engine;
 use godwit_ledger::state::State;
 use godwit_options::clock::now;
 use godwit_os::deadline::scaled;
@@ -24,14 +32,6 @@ use godwit_protocol::{FleetId, ImageId};
 use tokio::time::{Instant, sleep};
 
 use super::BackupCommands;
-use crate::backups::Found;
-use crate::backups::catalog::{escaped, not_found};
-use crate::backups::manifest::{Manifest, Member};
-use crate::backups::naming::{overlap, summaries};
-use crate::backups::selection::{Candidates, Selection, is_named_after, services_of};
-use crate::backups::surroundings::{MemberRevision, services_in};
-use crate::loop_core::Completion;
-use crate::problem::engine;
 
 /// The time in which a service exits if it lacks another, and its site reports that.
 const PROBATION: Duration = Duration::from_secs(5);
@@ -325,7 +325,7 @@ impl ProjectRestore {
             ApiProblem::new(Kind::NotFound, "its backup lacks the fleet's definition")
                 .remedy("deploy or apply the fleet, whose members then find their volumes")
         })?;
-        crate::constraints::adopt_portable(&self.site.context, &mut request.constraints);
+        godwit_daemon_core::constraints::adopt_portable(&self.site.context, &mut request.constraints);
         if self.request.default_constraints {
             request.constraints = Default::default();
         }

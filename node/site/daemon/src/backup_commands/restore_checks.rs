@@ -3,6 +3,10 @@
 //! Invariant: a container's data is only for the users who may enter that container.
 
 use godwit_api::error::ApiProblem;
+use godwit_daemon_core::admission::{AdmittedAs, Principal, Way};
+use godwit_daemon_core::backups::manifest::Manifest;
+use godwit_daemon_core::constraints;
+use godwit_daemon_core::problem::privileged;
 use godwit_ledger::state::{State, VolumeOrigin};
 use godwit_protocol::application::AddedCapabilities;
 use godwit_protocol::attributes::Attributes;
@@ -12,10 +16,6 @@ use godwit_protocol::{ContainerId, SiteId};
 
 use super::BackupCommands;
 use super::restore_plan::{RestorePlan, conflict};
-use crate::admission::{AdmittedAs, Principal, Way};
-use crate::backups::manifest::Manifest;
-use crate::constraints;
-use crate::problem::privileged;
 
 /// The attributes of a container that say who may have its data, and where.
 pub(super) fn guard_of(state: &State, container: &ContainerId, site: &SiteId) -> Attributes {

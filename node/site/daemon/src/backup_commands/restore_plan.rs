@@ -2,6 +2,10 @@
 
 use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::view::RestoreBackup;
+use godwit_daemon_core::backups::Found;
+use godwit_daemon_core::backups::lineage::{FirstContainer, Provenance};
+use godwit_daemon_core::backups::manifest::{Manifest, Member};
+use godwit_daemon_core::constraints::adopt_portable;
 use godwit_ledger::state::{Container, State};
 use godwit_protocol::application::Naming;
 use godwit_protocol::operator::Home;
@@ -10,10 +14,6 @@ use godwit_protocol::{ContainerId, SiteId};
 
 use super::BackupCommands;
 use super::volume_plan::VolumePlan;
-use crate::backups::Found;
-use crate::backups::lineage::{FirstContainer, Provenance};
-use crate::backups::manifest::{Manifest, Member};
-use crate::constraints::adopt_portable;
 
 /// The containers that a restore creates, and those that it replaces.
 pub(crate) struct RestorePlan {

@@ -14,6 +14,9 @@ use godwit_api::operation::revision::TrialOptions;
 use godwit_api::view::{Deploy, RestoreBackup, RestoredBackup, RestoredContainer};
 use godwit_config::storage::layout::SCRATCH_COPIES;
 use godwit_containers::traits::LifecycleOps;
+use godwit_daemon_core::backups::blocking;
+use godwit_daemon_core::keeper::{Next, Outcome, changes};
+use godwit_daemon_core::problem::{engine, unsaved};
 use godwit_ledger::state::State;
 use godwit_options::{NetworkAttachment, NetworkOptions, Restart, capability_bits};
 use godwit_os::file::WriteOptions;
@@ -23,9 +26,6 @@ use godwit_protocol::operator::TenantName;
 use tokio::sync::watch;
 
 use super::BackupCommands;
-use crate::backups::blocking;
-use crate::keeper::{Next, Outcome, changes};
-use crate::problem::{engine, unsaved};
 
 /// The beginning of the names of a copy's containers and volumes. Random digits follow.
 const PREFIX: &str = "verify-";

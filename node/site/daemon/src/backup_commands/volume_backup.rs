@@ -10,6 +10,12 @@ use godwit_api::view::{BackupView, CreatedBackup, VolumeView};
 use godwit_containers::blocking::in_background;
 use godwit_containers::migration::saved::Unpacked;
 use godwit_containers::tree_move::copy_whole;
+use godwit_daemon_core::admission::Principal;
+use godwit_daemon_core::backups::manifest::{LoneVolume, Manifest, VOLUMES};
+use godwit_daemon_core::backups::{Progress, Scratch, blocking, local};
+use godwit_daemon_core::loop_core::Completion;
+use godwit_daemon_core::remote::wire::Frame;
+use godwit_daemon_core::volumes::not_kept;
 use godwit_options::clock::now;
 use godwit_protocol::operator::TenantName;
 use godwit_protocol::volume::VolumeId;
@@ -20,12 +26,6 @@ use tracing::info;
 use super::BackupCommands;
 use super::caller::progress_to;
 use super::restore_checks::{guard_of, guard_of_kept};
-use crate::admission::Principal;
-use crate::backups::manifest::{LoneVolume, Manifest, VOLUMES};
-use crate::backups::{Progress, Scratch, blocking, local};
-use crate::loop_core::Completion;
-use crate::remote::wire::Frame;
-use crate::volumes::not_kept;
 
 impl BackupCommands {
     /// The caller's side.

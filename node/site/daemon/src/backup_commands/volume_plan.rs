@@ -5,6 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::resolve::{Candidate, one};
 use godwit_api::view::{BackupView, RestoreBackup};
+use godwit_daemon_core::backups::lineage::FleetPlace;
+use godwit_daemon_core::backups::manifest::{Manifest, Member};
 use godwit_ledger::fleet::Fleet;
 use godwit_ledger::state::State;
 use godwit_options::{is_path_volume, is_volume_name};
@@ -15,8 +17,6 @@ use godwit_protocol::volume::names_in;
 use godwit_protocol::{ContainerId, SiteId};
 
 use super::restore_plan::conflict;
-use crate::backups::lineage::FleetPlace;
-use crate::backups::manifest::{Manifest, Member};
 
 /// The volumes that a restore installs.
 pub(crate) struct VolumePlan {

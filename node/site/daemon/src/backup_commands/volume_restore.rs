@@ -11,6 +11,12 @@ use godwit_api::error::ApiProblem;
 use godwit_api::view::{RestoreBackup, RestoredBackup, RestoredContainer};
 use godwit_containers::traits::StateOps;
 use godwit_copy::volume::aside_name;
+use godwit_daemon_core::activity::{Activity, Claim, Request};
+use godwit_daemon_core::admission::Principal;
+use godwit_daemon_core::backups::manifest::VOLUMES;
+use godwit_daemon_core::backups::{Progress, blocking};
+use godwit_daemon_core::problem::{engine, unsaved};
+use godwit_daemon_core::volume_store::create;
 use godwit_ledger::state::State;
 use godwit_os::deadline::scaled;
 use godwit_protocol::ContainerId;
@@ -25,12 +31,6 @@ use tracing::info;
 use super::BackupCommands;
 use super::restore_plan::{RestorePlan, conflict};
 use super::volume_plan::VolumePlan;
-use crate::activity::{Activity, Claim, Request};
-use crate::admission::Principal;
-use crate::backups::manifest::VOLUMES;
-use crate::backups::{Progress, blocking};
-use crate::problem::{engine, unsaved};
-use crate::volume_store::create;
 
 /// The longest wait for a fleet to create a member on its restored volumes.
 const REFILL: Duration = Duration::from_secs(30);

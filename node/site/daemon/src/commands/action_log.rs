@@ -8,14 +8,14 @@ use godwit_api::acting;
 use godwit_api::download::Download;
 use godwit_api::error::ApiProblem;
 use godwit_api::users::PinnedHead;
+use godwit_daemon_core::backups::blocking;
+use godwit_daemon_core::keeper::{Next, Outcome, Retry, changes};
+use godwit_daemon_core::problem::unsaved;
 use godwit_protocol::record::user::{LogHead, UserChange};
 use tokio::time::{Instant, sleep, sleep_until};
 use tracing::warn;
 
 use super::Commands;
-use crate::backups::blocking;
-use crate::keeper::{Next, Outcome, Retry, changes};
-use crate::problem::unsaved;
 
 /// The least time between two heads.
 const INTERVAL: Duration = Duration::from_secs(60);
@@ -31,7 +31,7 @@ impl Commands {
         let keeper =
             keeper.woken_by(entries).woken_by(changes(&self.context.ledger)).retrying(Retry::every(Duration::ZERO));
         keeper
-            .not_while(&self.context.ledger, crate::gate::is_shut)
+            .not_while(&self.context.ledger, godwit_daemon_core::gate::is_shut)
             .spawn(self, |this| Box::pin(this.commit_grown_log()));
     }
 

@@ -2,16 +2,15 @@
 
 use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::operation::{ImageAction, Operation, Scope};
+use godwit_daemon_core::admission::Principal;
+use godwit_daemon_core::context::SiteContext;
+use godwit_daemon_core::problem::{unaware, unknown};
+use godwit_daemon_core::remote::wire::Command;
 use godwit_ledger::state::{State, VolumeUser};
 use godwit_protocol::operator::{Home, Mandate, Realm, TenantName};
 use godwit_protocol::record::trust::KeyReplacement;
 use godwit_protocol::{ContainerId, OperatorId, Signed, SiteId, Verified};
 use tracing::{debug, info, warn};
-
-use crate::admission::Principal;
-use crate::context::SiteContext;
-use crate::problem::{unaware, unknown};
-use crate::remote::wire::Command;
 
 /// Authorises and logs another site's command. Returns false if its container is not at this site.
 pub(super) fn admit(

@@ -11,6 +11,7 @@ use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::view::{ClientTokenView, Enroll, NewClientToken};
 use godwit_config::storage::layout::CLIENT_TOKENS;
 use godwit_config::storage::{damage, genesis, json};
+use godwit_daemon_core::problem::{stopping, unsaved};
 use godwit_options::clock::now;
 use godwit_protocol::bounded::Text;
 use godwit_protocol::{ClientId, Hash, Millis, Time};
@@ -20,7 +21,6 @@ use tracing::info;
 
 use super::Commands;
 use super::clients::parse_labels;
-use crate::problem::{stopping, unsaved};
 
 /// The most clients of a mesh.
 const USES_MAX: u32 = 65_536;

@@ -10,6 +10,8 @@ use godwit_api::caller::Caller;
 use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::operation::{Operation, Target};
 use godwit_api::view::{Enroll, Enrolled, MeshView, OutdatedVehicle, Updated};
+use godwit_daemon_core::loop_core::LoopCore;
+use godwit_daemon_core::problem::unknown;
 use godwit_daemon_routing::address;
 use godwit_os::deadline::scaled;
 use godwit_protocol::attributes::Attributes;
@@ -20,8 +22,6 @@ use godwit_protocol::{ClientId, ContainerId, Message, SiteId};
 use tokio::time::timeout;
 
 use super::Commands;
-use crate::loop_core::LoopCore;
-use crate::problem::unknown;
 
 /// The change that a request needs, if any, and its answer once that is committed.
 type Plan<T> = Result<(Option<ClientRecord>, T), ApiProblem>;
@@ -156,7 +156,7 @@ fn plan_unenroll(core: &LoopCore, client: ClientId) -> Plan<()> {
 fn plan_bind(core: &LoopCore, container: ContainerId, add: &[ClientId], remove: &[ClientId]) -> Plan<Updated> {
     let known = core.ledger.state().container(&container).ok_or_else(|| unknown(&container))?;
     if known.owner != core.context.me {
-        return Err(crate::problem::elsewhere(core.ledger.state(), &container));
+        return Err(godwit_daemon_core::problem::elsewhere(core.ledger.state(), &container));
     }
     let clients = rebound(&known.register.clients, add, remove)?;
     let updated = Updated { container, clients: clients.to_vec() };

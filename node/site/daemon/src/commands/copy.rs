@@ -21,6 +21,12 @@ use godwit_containers::containers::{DiskOps, kept_volumes_dir};
 use godwit_copy::archive::Recipient;
 use godwit_copy::volume::StagedVolume;
 use godwit_copy::{Budget, FileRoot, archive, fill, lineage};
+use godwit_daemon_core::activity::Request;
+use godwit_daemon_core::disk::GuestDisk;
+use godwit_daemon_core::lifecycle::held_volumes::VolumeLock;
+use godwit_daemon_core::problem::{engine, stopping};
+use godwit_daemon_core::remote::wire::Frame;
+use godwit_daemon_core::volumes::not_kept;
 use godwit_options::clock::now;
 use godwit_options::{is_claim_volume, is_path_volume, is_unnamed_of, is_volume_name};
 use godwit_protocol::ContainerId;
@@ -35,12 +41,6 @@ use tokio_util::sync::CancellationToken;
 
 use super::Commands;
 use super::exec::{CHUNK, Ticket};
-use crate::activity::Request;
-use crate::disk::GuestDisk;
-use crate::lifecycle::held_volumes::VolumeLock;
-use crate::problem::{engine, stopping};
-use crate::remote::wire::Frame;
-use crate::volumes::not_kept;
 
 /// The most bytes of a manifest, which is held in memory. A file takes about 200.
 const MANIFEST_MAX: u64 = 128 << 20;

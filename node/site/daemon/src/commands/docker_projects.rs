@@ -4,9 +4,9 @@ use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::view::{Deploy, DockerContainerView, DockerMountView, DockerSwitch};
 use godwit_containers::config::EngineKind;
 use godwit_containers::engine::docker::{ComposedContainer, ComposedMount, ComposedProject};
+use godwit_daemon_core::admission::Principal;
 
 use super::Commands;
-use crate::admission::Principal;
 
 impl Commands {
     fn composed<'a>(&'a self, name: &'a str) -> Option<ComposedProject<'a>> {

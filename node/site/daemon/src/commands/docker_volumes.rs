@@ -16,6 +16,7 @@ use godwit_containers::config::EngineKind;
 use godwit_containers::engine::docker::NamedVolume;
 use godwit_copy::FileTree;
 use godwit_copy::archive::{self, Recipient};
+use godwit_daemon_core::problem::{stopping, unsaved};
 use godwit_options::{is_path_volume, is_volume_name};
 use godwit_os::file::WriteOptions;
 use godwit_protocol::SiteId;
@@ -23,7 +24,6 @@ use tokio::sync::mpsc;
 
 use super::Commands;
 use super::exec::CHUNK;
-use crate::problem::{stopping, unsaved};
 
 /// The items that may wait for the import, and for the caller.
 const QUEUE_MAX: usize = 16;

@@ -14,6 +14,12 @@ use godwit_api::view::{Base64, Exec, ExecInput, ExecOutput};
 use godwit_containers::ErrorKind;
 use godwit_containers::exec::{ExecSession, ExecSpec, Terminal};
 use godwit_containers::traits::ContainerRuntime;
+use godwit_daemon_core::activity::{Claim, Request};
+use godwit_daemon_core::admission::{Principal, Way};
+use godwit_daemon_core::loop_core::LoopCore;
+use godwit_daemon_core::problem::{engine, privileged, stopping};
+use godwit_daemon_core::remote::wire::Frame;
+use godwit_daemon_core::remote::{QUEUE_MAX, Session};
 use godwit_os::deadline::scaled;
 use godwit_protocol::ContainerId;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -22,12 +28,6 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio_util::sync::CancellationToken;
 
 use super::Commands;
-use crate::activity::{Claim, Request};
-use crate::admission::{Principal, Way};
-use crate::loop_core::LoopCore;
-use crate::problem::{engine, privileged, stopping};
-use crate::remote::wire::Frame;
-use crate::remote::{QUEUE_MAX, Session};
 
 /// The maximum number of exec sessions per container. Each is a runc process of some megabytes.
 const SESSIONS_MAX: u32 = 16;
@@ -146,7 +146,7 @@ async fn pass_input(mut from: mpsc::Receiver<ExecInput>, to: mpsc::Sender<ExecIn
 
 /// Forwards a session's output to the caller, and returns the final item: the exit code or an error.
 async fn pass_output(
-    remote: &crate::remote::Remote,
+    remote: &godwit_daemon_core::remote::Remote,
     mut session: Session,
     output: &mpsc::Sender<ExecOutput>,
 ) -> ExecOutput {

@@ -6,19 +6,19 @@ use godwit_api::acting;
 use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::operation::{Local, Operation, Scope};
 use godwit_api::view::FileAction;
+use godwit_daemon_core::admission::{Principal, Way};
+use godwit_daemon_core::gate;
+use godwit_daemon_core::images::StoredImages;
+use godwit_daemon_core::lifecycle::{Destination, Loss};
+use godwit_daemon_core::problem::privileged;
+use godwit_daemon_core::remote::Execution;
+use godwit_daemon_core::remote::wire::Frame;
+use godwit_daemon_core::volumes::predecessors;
 use godwit_protocol::ContainerId;
 use tokio::sync::mpsc;
 
 use super::{Commands, authority};
-use crate::admission::{Principal, Way};
-use crate::gate;
-use crate::images::StoredImages;
-use crate::lifecycle::{Destination, Loss};
-use crate::problem::privileged;
 use crate::reads::Reception;
-use crate::remote::Execution;
-use crate::remote::wire::Frame;
-use crate::volumes::predecessors;
 
 impl Commands {
     /// Runs each command of the queue in a task of its own.

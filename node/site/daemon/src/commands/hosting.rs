@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::view::{HostingChange, HostingView, PartnerView};
+use godwit_daemon_core::constraints::{self, side};
 use godwit_ledger::state::State;
 use godwit_protocol::bounded::List;
 use godwit_protocol::constraints::{Constraints, MAX_OPERATORS};
@@ -13,7 +14,6 @@ use godwit_protocol::record::trust::TrustChange;
 use godwit_protocol::{OperatorId, Signed};
 
 use super::Commands;
-use crate::constraints::{self, side};
 
 impl Commands {
     pub async fn hosting(self: Arc<Self>) -> Result<HostingView, ApiProblem> {

@@ -3,6 +3,8 @@
 use std::sync::Arc;
 
 use godwit_api::error::ApiProblem;
+use godwit_daemon_core::constraints::keep_to_operator;
+use godwit_daemon_core::keeper::{Next, Outcome, changes};
 use godwit_ledger::state::State;
 use godwit_protocol::ContainerId;
 use godwit_protocol::bounded::List;
@@ -10,8 +12,6 @@ use godwit_protocol::constraints::Constraints;
 use godwit_protocol::record::trust::TrustChange;
 
 use super::Commands;
-use crate::constraints::keep_to_operator;
-use crate::keeper::{Next, Outcome, changes};
 
 impl Commands {
     /// Constrains each such container once, as soon as the mesh's rules have constraints.
@@ -22,8 +22,9 @@ impl Commands {
         }
         let keeper =
             self.context.keepers.define("inherited", "keep the containers from before the upgrade to their operator");
-        let keeper =
-            keeper.not_while(&self.context.ledger, crate::gate::is_shut).woken_by(changes(&self.context.ledger));
+        let keeper = keeper
+            .not_while(&self.context.ledger, godwit_daemon_core::gate::is_shut)
+            .woken_by(changes(&self.context.ledger));
         keeper.spawn((self, left), |(this, left)| Box::pin(this.constrain_all(left)));
     }
 

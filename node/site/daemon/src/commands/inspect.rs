@@ -9,6 +9,9 @@ use godwit_api::view::{CheckView, ObstacleView, SpecView, StatsView, UsageView};
 use godwit_checkpoint::inventory::{Obstacle, ObstacleKind};
 use godwit_containers::Movability;
 use godwit_containers::traits::LifecycleOps;
+use godwit_daemon_core::activity::{Activity, Request};
+use godwit_daemon_core::passages;
+use godwit_daemon_core::problem::{engine, unknown};
 use godwit_daemon_routing::zones::zone;
 use godwit_dataplane::zone::Reach;
 use godwit_options::clock::now;
@@ -21,9 +24,6 @@ use godwit_protocol::site::Input;
 use godwit_protocol::{ContainerId, Millis, Time};
 
 use super::Commands;
-use crate::activity::{Activity, Request};
-use crate::passages;
-use crate::problem::{engine, unknown};
 
 impl Commands {
     /// Combines a container's resource use, as its owner reports it, with its name and limits from the ledger.
@@ -133,7 +133,7 @@ impl Commands {
             created_ms: created.and_then(|since| since.as_millis().try_into().ok()).map(Time),
             shared_network: Some(zone(&state, state.container_attributes(&container)).is_open()),
             hostname: deploy.hostname(),
-            ports: deploy.ports.into_iter().map(crate::spec::request_port).collect(),
+            ports: deploy.ports.into_iter().map(godwit_daemon_core::spec::request_port).collect(),
             published: Vec::new(),
             command: deploy.command,
             env: deploy.env,

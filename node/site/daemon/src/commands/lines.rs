@@ -3,9 +3,8 @@
 use futures::StreamExt;
 use godwit_api::view::{LogItem, LogLine, Stream};
 use godwit_containers::LogStream;
+use godwit_daemon_core::problem::engine;
 use tokio::sync::mpsc;
-
-use crate::problem::engine;
 
 /// Forwards a container's output as lines. Ends as soon as the reader disconnects, because a container may be silent for days.
 pub(super) async fn pass_on(output: LogStream, out: mpsc::Sender<LogItem>) {

@@ -16,6 +16,10 @@ use godwit_api::view::{LogItem, LogLine};
 use godwit_containers::containers::pod::PodOps;
 use godwit_containers::traits::{LifecycleOps, StateOps};
 use godwit_containers::{Answer, LogStream, Logs};
+use godwit_daemon_core::activity::Activity;
+use godwit_daemon_core::problem::engine;
+use godwit_daemon_core::remote::wire::Frame;
+use godwit_daemon_core::remote::{Remote, Session};
 use godwit_ledger::state::State;
 use godwit_os::deadline::scaled;
 use godwit_protocol::container::Kind as ContainerKind;
@@ -25,10 +29,6 @@ use tokio::time::{Instant, sleep};
 
 use super::Commands;
 use super::lines::{Lines, pass_on};
-use crate::activity::Activity;
-use crate::problem::engine;
-use crate::remote::wire::Frame;
-use crate::remote::{Remote, Session};
 
 /// The delay between attempts to continue a followed log.
 const PAUSE: Duration = Duration::from_millis(100);

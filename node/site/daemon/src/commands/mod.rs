@@ -23,27 +23,29 @@ mod lines;
 mod logs;
 mod moving;
 mod provider;
+#[cfg(test)]
+mod released_wire;
 mod set_aside;
 mod trust;
 
 use std::sync::Arc;
 
 pub(super) use exec::ExecSessions;
+use godwit_daemon_core::backups::Backups;
+use godwit_daemon_core::context::SiteContext;
+use godwit_daemon_core::failover::Protector;
+use godwit_daemon_core::lifecycle::Lifecycle;
+use godwit_daemon_core::loop_core::LoopHandle;
+use godwit_daemon_core::remote::Remote;
+use godwit_daemon_core::volumes::Volumes;
 
 use super::backup_commands::BackupCommands;
-use super::backups::Backups;
-use super::context::SiteContext;
 use super::deployments::Deployments;
-use super::failover::Protector;
 use super::fleets::Fleets;
-use super::lifecycle::Lifecycle;
-use super::loop_core::LoopHandle;
 use super::reads::Reads;
 use super::reboot::Reboots;
-use super::remote::Remote;
 use super::revisions::Revisions;
 use super::services::Services;
-use super::volumes::Volumes;
 
 /// The handles to which commands are dispatched, and the state of the commands that have no feature of their own.
 pub(super) struct Commands {

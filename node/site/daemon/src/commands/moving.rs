@@ -3,12 +3,12 @@
 use godwit_api::error::ApiProblem;
 use godwit_api::view::TransferView;
 use godwit_containers::traits::MigrationOps;
+use godwit_daemon_core::loop_core::Step;
 use godwit_options::clock::now;
 use godwit_protocol::ContainerId;
 use godwit_protocol::site::FileBytes;
 
 use super::Commands;
-use crate::loop_core::Step;
 
 impl Commands {
     /// Ends a move that waits for a cut to heal, so that a command can act on its container.

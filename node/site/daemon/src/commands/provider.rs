@@ -5,6 +5,7 @@ use std::sync::Arc;
 use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::oidc::Provider;
 use godwit_api::view::OidcSettings;
+use godwit_daemon_core::keeper::{Next, changes};
 use godwit_ledger::state::State;
 use godwit_protocol::bounded::Text;
 use godwit_protocol::record::user::{MAX_PROVIDER, ProviderChoice, UserChange};
@@ -12,7 +13,6 @@ use godwit_protocol::{Hash, Signed, encode};
 use tracing::warn;
 
 use super::Commands;
-use crate::keeper::{Next, changes};
 
 impl Commands {
     pub async fn choose_provider(self: Arc<Self>, settings: Option<OidcSettings>) -> Result<(), ApiProblem> {

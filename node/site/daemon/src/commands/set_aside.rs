@@ -6,15 +6,15 @@ use godwit_api::caller::Caller;
 use godwit_api::error::ApiProblem;
 use godwit_api::operation::SetAsideAction;
 use godwit_api::view::ExecInput;
+use godwit_daemon_core::admission::{Principal, Way};
+use godwit_daemon_core::context::SiteContext;
+use godwit_daemon_core::problem::stopping;
+use godwit_daemon_core::remote::wire::Frame;
 use godwit_space::{Owner, SetAside, Visible};
 use tokio::sync::mpsc;
 use tracing::info;
 
 use super::{Commands, authority};
-use crate::admission::{Principal, Way};
-use crate::context::SiteContext;
-use crate::problem::stopping;
-use crate::remote::wire::Frame;
 
 impl Commands {
     pub(super) async fn act_on_set_aside(

@@ -5,15 +5,15 @@ use std::sync::Arc;
 use godwit_api::error::ApiProblem;
 use godwit_api::view::ConstraintsView;
 use godwit_config::storage::operator::Credentials;
+use godwit_daemon_core::admission::{Principal, Way};
+use godwit_daemon_core::constraints;
+use godwit_daemon_core::keeper::{Next, Outcome, Retry, changes};
+use godwit_daemon_core::loop_core::{Step, TICK};
+use godwit_daemon_core::problem::unknown;
 use godwit_protocol::record::trust::{Revocation, TrustChange};
 use godwit_protocol::{ContainerId, RecordId, Signed};
 
 use super::Commands;
-use crate::admission::{Principal, Way};
-use crate::constraints;
-use crate::keeper::{Next, Outcome, Retry, changes};
-use crate::loop_core::{Step, TICK};
-use crate::problem::unknown;
 
 impl Commands {
     /// Appends this site's declaration whenever the ledger's differs from it.

@@ -10,6 +10,9 @@ use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::view::{Deploy, DockerContainerView, Port, Transport};
 use godwit_containers::ErrorKind;
 use godwit_containers::traits::LifecycleOps;
+use godwit_daemon_core::lifecycle::{group, resources};
+use godwit_daemon_core::problem::engine;
+use godwit_daemon_core::spec::engine_port;
 use godwit_daemon_routing::address;
 use godwit_ledger::state::State;
 use godwit_options::{AnyPort, HostAccess, HostNamespace, RunOptions};
@@ -18,9 +21,6 @@ use godwit_protocol::bounded::List;
 use godwit_protocol::{ContainerId, Hash};
 
 use super::Deployments;
-use crate::lifecycle::{group, resources};
-use crate::problem::engine;
-use crate::spec::engine_port;
 
 /// The host ports for a port that names none: below Kubernetes' node ports and the kernel's ephemeral ones.
 const CHOSEN_PORTS: RangeInclusive<u16> = 20_000..=29_999;

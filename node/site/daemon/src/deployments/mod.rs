@@ -17,6 +17,19 @@ use godwit_api::operation::{Operation, Target, unexpected};
 use godwit_api::request::Notice;
 use godwit_api::view::{ConstraintsView, ContainerView, Deploy, DockerContainerView, ImageView, LoadImage};
 use godwit_containers::traits::{ImageOps, LifecycleOps};
+use godwit_daemon_core::admission::{Principal, Way};
+use godwit_daemon_core::backups::Backups;
+use godwit_daemon_core::constraints;
+use godwit_daemon_core::context::{OwedProof, SiteContext};
+use godwit_daemon_core::disk::{Account, GuestDisk};
+use godwit_daemon_core::failover::{Protector, protection_for};
+use godwit_daemon_core::handoff::ImageTransfers;
+use godwit_daemon_core::lifecycle::admission::{admit_deploy, check_options, check_site, check_spec};
+use godwit_daemon_core::lifecycle::{Lifecycle, Origin, group};
+use godwit_daemon_core::loop_core::{Completion, LoopCore, LoopHandle};
+use godwit_daemon_core::problem::{engine, in_time, stopping, unknown};
+use godwit_daemon_core::remote::Remote;
+use godwit_daemon_core::remote::wire::Frame;
 use godwit_options::NEVER_PULL;
 use godwit_options::clock::now;
 use godwit_protocol::attributes::Attributes;
@@ -27,24 +40,7 @@ use godwit_protocol::{ContainerId, Hash, ImageId, SiteId};
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::mpsc;
 
-use crate::admission::{Principal, Way};
-use crate::backups::Backups;
-use crate::constraints;
-use crate::context::OwedProof;
-use crate::context::SiteContext;
-use crate::disk::{Account, GuestDisk};
-use crate::failover::Protector;
-use crate::failover::protection_for;
-use crate::handoff::ImageTransfers;
-use crate::lifecycle::Lifecycle;
-use crate::lifecycle::admission::{admit_deploy, check_options, check_site, check_spec};
-use crate::lifecycle::{Origin, group};
-use crate::loop_core::LoopHandle;
-use crate::loop_core::{Completion, LoopCore};
-use crate::problem::{engine, in_time, stopping, unknown};
 use crate::reads::Reads;
-use crate::remote::Remote;
-use crate::remote::wire::Frame;
 
 /// The handle of deployments, and of the steps that revisions, fleets and restores share with them.
 pub(super) struct Deployments {
@@ -159,8 +155,8 @@ impl Deployments {
         let request = deploy.clone();
         self.event_loop.core(move |core| check_site(core, &request).and_then(|()| check_spec(request))).await??;
         constraints::of_deployment(context, deploy, &context.me)?;
-        crate::ports::check(context, deploy)?;
-        crate::lan::check(context, deploy, in_docker).await?;
+        godwit_daemon_core::ports::check(context, deploy)?;
+        godwit_daemon_core::lan::check(context, deploy, in_docker).await?;
         self.check_host(deploy, in_docker).await?;
         match context.disk.guest_at(Some(&context.home(deploy.tenant.clone()))) {
             Some(guest) => guest.admit(0).await,
@@ -179,7 +175,8 @@ impl Deployments {
         let deploy = staged.deploy.clone();
         constraints::of_deployment(&self.context, &deploy, &self.context.me)
             .map_err(|problem| problem.remedy("restore it at an allowed site, or with `--default-constraints`"))?;
-        let origin = Origin::Backup(Box::new(crate::failover::checkpoint_file::Restoration { staged, files_only }));
+        let origin =
+            Origin::Backup(Box::new(godwit_daemon_core::failover::checkpoint_file::Restoration { staged, files_only }));
         let container = self.lifecycle.deploy(deploy, Way::Backup(caller), origin, Attributes::default()).await?;
         self.reads.deployed(&container).await?.ok_or_else(|| unknown(&container))
     }

@@ -7,15 +7,15 @@ use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::view::{Deploy, ImageView, PullImage};
 use godwit_containers::containers::UpdateOps;
 use godwit_containers::traits::LifecycleOps;
+use godwit_daemon_core::admission::Way;
+use godwit_daemon_core::disk::{Account, GuestDisk};
+use godwit_daemon_core::images::is_tenants_own;
+use godwit_daemon_core::problem::engine;
 use godwit_options::NEVER_PULL;
 use godwit_options::clock::now;
 use godwit_protocol::ImageId;
 
 use super::Deployments;
-use crate::admission::Way;
-use crate::disk::{Account, GuestDisk};
-use crate::images::is_tenants_own;
-use crate::problem::engine;
 
 impl Deployments {
     /// Pulls an image, unless its last pull is recent. The site knows no such time for an image of the host's owner.

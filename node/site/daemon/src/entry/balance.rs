@@ -4,6 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Instant;
 
+use godwit_daemon_core::context::SiteContext;
+use godwit_daemon_core::ports::PublishedPorts;
+use godwit_daemon_core::remote::Remote;
+use godwit_daemon_core::snapshot::Snapshot;
+use godwit_daemon_core::states::StateTable;
 use godwit_daemon_routing::balancing::Round;
 use godwit_dataplane::detour::{Detour, Detours};
 use godwit_dataplane::entry::{EntryPort, Pool};
@@ -13,11 +18,6 @@ use tracing::warn;
 
 use super::heartbeats::Heartbeats;
 use super::members::{Candidate, Candidates};
-use crate::context::SiteContext;
-use crate::ports::PublishedPorts;
-use crate::remote::Remote;
-use crate::snapshot::Snapshot;
-use crate::states::StateTable;
 
 pub(super) struct Balancer {
     context: Arc<SiteContext>,

@@ -7,13 +7,12 @@ use std::time::Duration;
 
 use godwit_api::caller::Caller;
 use godwit_api::operation::{FleetQuestion, Operation, Target};
+use godwit_daemon_core::remote::Remote;
 use godwit_daemon_routing::balancing::Balancing;
 use godwit_os::deadline::scaled;
 use godwit_protocol::SiteId;
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
-
-use crate::remote::Remote;
 
 /// The silence after which a site gets no new connections: three heartbeats.
 const SILENCE: Duration = Duration::from_secs(3);

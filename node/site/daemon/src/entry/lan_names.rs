@@ -10,6 +10,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use godwit_api::view::Problem;
+use godwit_daemon_core::context::SiteContext;
+use godwit_daemon_core::snapshot::Snapshots;
+use godwit_daemon_core::states::States;
 use godwit_daemon_routing::registry_index::RegistryIndex;
 use godwit_dataplane::is_neighbour;
 use godwit_dataplane::zone::OperatorNetwork;
@@ -17,10 +20,6 @@ use godwit_dns::{Names, Server};
 use godwit_ledger::state::{Container, State};
 use godwit_protocol::ContainerId;
 use parking_lot::{Mutex, MutexGuard};
-
-use crate::context::SiteContext;
-use crate::snapshot::Snapshots;
-use crate::states::States;
 
 /// The interval between tries to bind an address, which the host may get only later.
 const BINDING: Duration = Duration::from_secs(2);

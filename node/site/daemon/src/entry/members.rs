@@ -3,6 +3,9 @@
 use std::net::Ipv4Addr;
 
 use godwit_api::view::{ContainerState, Health};
+use godwit_daemon_core::snapshot::Snapshot;
+use godwit_daemon_core::states::StateTable;
+use godwit_daemon_core::volume_names;
 use godwit_dataplane::detour::Detour;
 use godwit_ledger::fleet::Fleet;
 use godwit_ledger::state::{Container, State};
@@ -12,9 +15,6 @@ use godwit_protocol::record::fleet::Stage;
 use godwit_protocol::{ContainerId, SiteId};
 
 use super::heartbeats::Heartbeats;
-use crate::snapshot::Snapshot;
-use crate::states::StateTable;
-use crate::volume_names;
 
 /// Sites within twice the shortest round trip and this much, in microseconds, count as equally near.
 const NEAR_US: u32 = 5_000;

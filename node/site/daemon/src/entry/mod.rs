@@ -17,6 +17,14 @@ use godwit_containers::Port;
 use godwit_containers::admission::PortRefusal;
 use godwit_containers::containers::{EntryOps, PortRefusals, taken_ports};
 use godwit_containers::traits::LifecycleOps;
+use godwit_daemon_core::activity::Request;
+use godwit_daemon_core::context::SiteContext;
+use godwit_daemon_core::keeper::{Next, Outcome, changes, notifications};
+use godwit_daemon_core::ports::{PublishedPort, PublishedPorts};
+use godwit_daemon_core::remote::Remote;
+use godwit_daemon_core::snapshot::Snapshots;
+use godwit_daemon_core::states::States;
+use godwit_daemon_core::states::ports::PortStatus;
 use godwit_daemon_routing::overlay::return_path_notice;
 use godwit_dataplane::entry::{self, EntryPort, EntryRules};
 use godwit_ledger::state::State;
@@ -26,15 +34,6 @@ use godwit_protocol::{Address, ContainerId, Epoch};
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 use tracing::{debug, warn};
-
-use super::context::SiteContext;
-use super::ports::{PublishedPort, PublishedPorts};
-use super::remote::Remote;
-use super::snapshot::Snapshots;
-use super::states::States;
-use super::states::ports::PortStatus;
-use crate::activity::Request;
-use crate::keeper::{Next, Outcome, changes, notifications};
 
 /// The shortest and the longest pause between two rounds. A block ends the pause.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(2));

@@ -4,6 +4,7 @@ use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::operation::VolumeScope;
 use godwit_api::view::Deploy;
 use godwit_containers::traits::LifecycleOps;
+use godwit_daemon_core::volumes::expiry::{Expiring, ExpiryNote};
 use godwit_ledger::fleet::Fleet;
 use godwit_ledger::state::State;
 use godwit_options::SleepAfter;
@@ -15,7 +16,6 @@ use godwit_protocol::{ContainerId, container};
 use tracing::{info, warn};
 
 use super::Fleets;
-use crate::volumes::expiry::{Expiring, ExpiryNote};
 
 pub(super) fn selection(rule: Rule, labels: &[String]) -> Result<List<Requirement, MAX_REQUIREMENTS>, ApiProblem> {
     let invalid = |error: String| ApiProblem::new(Kind::Invalid, error);

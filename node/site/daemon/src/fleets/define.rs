@@ -12,6 +12,14 @@ use godwit_api::view::{
 };
 use godwit_containers::containers::UpdateOps;
 use godwit_containers::traits::ImageOps;
+use godwit_daemon_core::admission::{Principal, Way};
+use godwit_daemon_core::constraints;
+use godwit_daemon_core::failover::protection_for;
+use godwit_daemon_core::lifecycle::updates::attributes::refused;
+use godwit_daemon_core::lifecycle::{admission, first_attributes};
+use godwit_daemon_core::ports::PublishedPorts;
+use godwit_daemon_core::problem::{engine, privileged};
+use godwit_daemon_core::spec::{Assigned, split};
 use godwit_ledger::fleet::Fleet;
 use godwit_ledger::refusal::Refusal;
 use godwit_ledger::state::State;
@@ -28,17 +36,8 @@ use godwit_protocol::{FleetId, Hash, ImageId};
 use super::Fleets;
 use super::lasting::rollback_target;
 use super::spec::{FleetSpec, start_first_obstacle};
-use crate::admission::{Principal, Way};
-use crate::constraints;
-use crate::failover::protection_for;
-use crate::lifecycle::updates::attributes::refused;
-use crate::lifecycle::{admission, first_attributes};
-use crate::ports::PublishedPorts;
-use crate::problem::engine;
-use crate::problem::privileged;
 use crate::revisions::FURTHER_BACK;
 use crate::revisions::changes::{Changes, RECREATIONS, RESTARTS, check_fixed};
-use crate::spec::{Assigned, split};
 
 /// A request with the state against which it is judged.
 struct Drafting {

@@ -5,6 +5,9 @@ use std::time::Duration;
 
 use godwit_api::caller::Caller;
 use godwit_api::error::{ApiProblem, Kind};
+use godwit_daemon_core::admission::Way;
+use godwit_daemon_core::lifecycle::updates::attributes::refused;
+use godwit_daemon_core::snapshot::vacancies::SlotVolumes;
 use godwit_ledger::fleet::Fleet;
 use godwit_ledger::refusal::Refusal;
 use godwit_protocol::ImageId;
@@ -14,9 +17,6 @@ use godwit_protocol::record::fleet::FleetChange;
 
 use super::spec::FleetSpec;
 use super::{Fleets, Setback};
-use crate::admission::Way;
-use crate::lifecycle::updates::attributes::refused;
-use crate::snapshot::vacancies::SlotVolumes;
 
 const REFILL_POLL: Duration = Duration::from_millis(100);
 

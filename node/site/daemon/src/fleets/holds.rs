@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use godwit_api::error::{ApiProblem, Kind};
+use godwit_daemon_core::snapshot::vacancies::SlotVolumes;
 use godwit_protocol::FleetId;
 use godwit_protocol::fleet::Slot;
 use parking_lot::Mutex;
 
 use super::Fleets;
-use crate::snapshot::vacancies::SlotVolumes;
 
 #[derive(Default)]
 pub(super) struct Holds {

@@ -11,6 +11,11 @@ use godwit_config::storage::layout::{FLEETS, FORMER_CLIENTS};
 use godwit_containers::State;
 use godwit_containers::containers::job::StopCause;
 use godwit_containers::traits::StateOps;
+use godwit_daemon_core::activity::Request;
+use godwit_daemon_core::keeper::{Backoffs, Next, Outcome, Retry, Tasks, changes};
+use godwit_daemon_core::lifecycle::{Destination, Loss};
+use godwit_daemon_core::loop_core::LoopCore;
+use godwit_daemon_core::snapshot::vacancies::{EmptySlots, SlotVolumes, waiting_clients};
 use godwit_ledger::fleet::{Condition, Duty, Fleet, Lane, LocalView, duties};
 use godwit_ledger::state::State as Ledger;
 use godwit_options::clock::now;
@@ -26,11 +31,6 @@ use super::filling::is_bound_vacancy;
 use super::only_copies::named_only;
 use super::turns::OwnTurn;
 use super::{Fleets, Setback};
-use crate::activity::Request;
-use crate::keeper::{Backoffs, Next, Outcome, Retry, Tasks, changes};
-use crate::lifecycle::{Destination, Loss};
-use crate::loop_core::LoopCore;
-use crate::snapshot::vacancies::{EmptySlots, SlotVolumes, waiting_clients};
 
 /// The shortest and the longest pause between two looks at the duties. A block ends the pause.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
@@ -66,7 +66,7 @@ impl Fleets {
             self.context
                 .keepers
                 .define(name, purpose)
-                .not_while(&self.context.ledger, crate::gate::is_shut)
+                .not_while(&self.context.ledger, godwit_daemon_core::gate::is_shut)
                 .woken_by(changes(&self.context.ledger))
         };
         let keeper = define("fleets", "derive this site's duties for fleets").paced(PAUSE.0);
@@ -419,7 +419,7 @@ impl LocalView for Site<'_> {
     }
 
     fn has_movable(&self) -> bool {
-        crate::lifecycle::drain::has_movable(self.core)
+        godwit_daemon_core::lifecycle::drain::has_movable(self.core)
     }
 
     fn is_prepared(&self, digest: &Hash) -> bool {
@@ -432,7 +432,7 @@ impl LocalView for Site<'_> {
 
     fn is_asleep(&self, container: &ContainerId) -> bool {
         !self.core.allows(container, Request::FleetUpdate)
-            || crate::lifecycle::jobs::keeps_revision_for_run(self.core, *container)
+            || godwit_daemon_core::lifecycle::jobs::keeps_revision_for_run(self.core, *container)
     }
 
     fn condition(&self, member: &ContainerId) -> Condition {

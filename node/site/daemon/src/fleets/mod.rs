@@ -20,21 +20,21 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use godwit_api::error::{ApiProblem, Kind};
+use godwit_daemon_core::backups::Backups;
+use godwit_daemon_core::context::SiteContext;
+use godwit_daemon_core::failover::Protector;
+use godwit_daemon_core::handoff::ImageTransfers;
+use godwit_daemon_core::lifecycle::Lifecycle;
+use godwit_daemon_core::loop_core::LoopHandle;
+use godwit_daemon_core::remote::Remote;
+use godwit_daemon_core::volumes::Volumes;
 use godwit_ledger::fleet::{Fleet, FleetRevision};
 use godwit_protocol::{ContainerId, FleetId, Hash, ImageId};
 use parking_lot::Mutex;
 
-use crate::backups::Backups;
-use crate::context::SiteContext;
 use crate::deployments::Deployments;
-use crate::failover::Protector;
-use crate::handoff::ImageTransfers;
-use crate::lifecycle::Lifecycle;
-use crate::loop_core::LoopHandle;
 use crate::reads::Reads;
-use crate::remote::Remote;
 use crate::revisions::Revisions;
-use crate::volumes::Volumes;
 
 /// What this process has learned about fleets. A restart finds it out again.
 #[derive(Default)]

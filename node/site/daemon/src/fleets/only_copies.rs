@@ -9,6 +9,8 @@ use std::time::Duration;
 use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::view::Deploy;
 use godwit_containers::traits::{ImageOps, LifecycleOps};
+use godwit_daemon_core::keeper::{Next, Outcome, changes};
+use godwit_daemon_core::problem::engine;
 use godwit_ledger::fleet::Fleet;
 use godwit_ledger::state::State;
 use godwit_protocol::fleet::Rule;
@@ -17,8 +19,6 @@ use godwit_protocol::volume::is_read_only_copy;
 use godwit_protocol::{ContainerId, ImageId, SiteId};
 
 use super::{Fleets, Setback};
-use crate::keeper::{Next, Outcome, changes};
-use crate::problem::engine;
 
 const PACE: Duration = Duration::from_millis(100);
 

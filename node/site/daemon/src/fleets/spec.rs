@@ -11,14 +11,13 @@ use std::time::Duration;
 use godwit_api::error::ApiProblem;
 use godwit_api::view::Deploy;
 use godwit_config::storage::layout::FLEETS;
+use godwit_daemon_core::problem::{stopping, unsaved};
 use godwit_ledger::state::State;
 use godwit_os::file::WriteOptions;
 use godwit_protocol::bounded::Text;
 use godwit_protocol::fleet::Slot;
 use godwit_protocol::{FleetId, Hash, ImageId, Millis};
 use serde::{Deserialize, Serialize};
-
-use crate::problem::{stopping, unsaved};
 
 /// The age below which a file may belong to a record that is still on its way.
 const UNDER_WAY: Duration = Duration::from_secs(120);

@@ -1,12 +1,11 @@
 //! Recognises a fleet that has passed to an operator key which this site's root has not accepted.
 
+use godwit_daemon_core::context::SiteContext;
 use godwit_ledger::fleet::Fleet;
 use godwit_ledger::state::State;
 use godwit_protocol::OperatorId;
 use godwit_protocol::operator::Realm;
 use godwit_protocol::record::trust::KeyReplacement;
-
-use crate::context::SiteContext;
 
 /// Whether a fleet's home declares its key as the successor of this site's, without the consent of this site's root. Any site that
 /// had a mandate can declare a successor, also after its revocation.

@@ -14,6 +14,13 @@ use godwit_api::operation::{FleetQuestion, Operation, Target};
 use godwit_api::view::{Deploy, FleetFailure};
 use godwit_containers::containers::UpdateOps;
 use godwit_containers::traits::ImageOps;
+use godwit_daemon_core::admission::{Principal, Way};
+use godwit_daemon_core::disk::GuestDisk;
+use godwit_daemon_core::lifecycle::admission::check_site;
+use godwit_daemon_core::lifecycle::updates::attributes;
+use godwit_daemon_core::problem::{engine, unwelcome};
+use godwit_daemon_core::remote::wire::Frame;
+use godwit_daemon_core::spec::{Assigned, split};
 use godwit_ledger::fleet::{Fleet, FleetRevision};
 use godwit_ledger::state::State;
 use godwit_options::NEVER_PULL;
@@ -26,14 +33,7 @@ use tokio::time::{sleep, timeout};
 
 use super::spec::{FleetSpec, SpecStore};
 use super::{Fleets, Setback, revision};
-use crate::admission::{Principal, Way};
-use crate::disk::GuestDisk;
-use crate::lifecycle::admission::check_site;
-use crate::lifecycle::updates::attributes;
-use crate::problem::{engine, unwelcome};
-use crate::remote::wire::Frame;
 use crate::revisions::image::Stream;
-use crate::spec::{Assigned, split};
 
 /// The most sites that are asked for a specification, an image, or their failures.
 const ASKED_MAX: usize = 8;

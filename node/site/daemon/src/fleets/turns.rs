@@ -8,6 +8,9 @@ use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::operation::revision::TrialOptions;
 use godwit_api::view::{Deploy, Revised};
 use godwit_containers::traits::{LifecycleOps, StateOps};
+use godwit_daemon_core::activity::Request;
+use godwit_daemon_core::lifecycle::updates::Failure;
+use godwit_daemon_core::loop_core::LoopCore;
 use godwit_ledger::fleet::Fleet;
 use godwit_options::clock::now;
 use godwit_protocol::ContainerId;
@@ -20,9 +23,6 @@ use tokio_util::sync::CancellationToken;
 
 use super::spec::start_first_obstacle;
 use super::{Fleets, Setback};
-use crate::activity::Request;
-use crate::lifecycle::updates::Failure;
-use crate::loop_core::LoopCore;
 
 /// An update in place was monitored during its trial. A check of this length finds a member whose change could not be undone.
 const LAST_CHECK: Duration = Duration::from_millis(250);

@@ -1,13 +1,13 @@
 //! Finds the actors of the records that no request appends itself, and notes committed records in the log of actions.
 
 use godwit_api::acting;
+use godwit_daemon_core::context::SiteContext;
 use godwit_ledger::block::Block;
 use godwit_protocol::actor::Actor;
 use godwit_protocol::record::offer::OfferReason;
 use godwit_protocol::{Message, RecordId};
 
 use super::Host;
-use crate::context::SiteContext;
 
 /// The actor of a record of the site state machine: whoever has asked for a move, or has begun the drain.
 pub(super) fn of_effect(context: &SiteContext, message: &Message) -> Option<Actor> {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use godwit_config::storage::lost_journal;
+use godwit_daemon_core::loop_core::{Fatal, Step};
 use godwit_options::clock::now;
 use godwit_os::deadline::scaled;
 use godwit_protocol::ContainerId;
@@ -13,7 +14,6 @@ use godwit_protocol::record::quorum_recovery::LastRecovery;
 use tracing::{info, warn};
 
 use super::Host;
-use crate::loop_core::{Fatal, Step};
 
 /// For how long a cut-off site keeps an offer whose winner is pulling. Restart policies wait for the offer's end.
 const TRANSFER_GRACE: Duration = Duration::from_secs(30);

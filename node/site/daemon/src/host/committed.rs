@@ -1,6 +1,13 @@
 //! Applies a committed block to everything beside the state machines: routes, admission, history, metrics and waiting requests.
 
 use godwit_api::request::Notice;
+use godwit_daemon_core::advice;
+use godwit_daemon_core::failover::forget_home;
+use godwit_daemon_core::lifecycle::jobs::is_job;
+use godwit_daemon_core::lifecycle::left_volumes;
+use godwit_daemon_core::loop_core::{Fate, Step};
+use godwit_daemon_core::problem::LOSS_REMEDY;
+use godwit_daemon_core::volumes::predecessors;
 use godwit_ledger::record::{SignedRecord, record_id};
 use godwit_options::clock::now;
 use godwit_protocol::handoff::early::may_have_run;
@@ -12,13 +19,6 @@ use godwit_protocol::{Event as Change, RecordId, SiteId, Time, site};
 use tracing::info;
 
 use super::Host;
-use crate::advice;
-use crate::failover::forget_home;
-use crate::lifecycle::jobs::is_job;
-use crate::lifecycle::left_volumes;
-use crate::loop_core::{Fate, Step};
-use crate::problem::LOSS_REMEDY;
-use crate::volumes::predecessors;
 
 impl Host {
     /// Applies a committed block: settles this site's records in it, and delivers its events in order.

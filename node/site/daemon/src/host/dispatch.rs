@@ -2,6 +2,9 @@
 
 use godwit_api::acting;
 use godwit_api::request::Notice;
+use godwit_daemon_core::handoff::Finished;
+use godwit_daemon_core::loop_core::{Fatal, Fate, Step};
+use godwit_daemon_core::warm;
 use godwit_ledger::replica;
 use godwit_options::clock::now;
 use godwit_protocol::handoff::{Action, JournalEntry, Outcome};
@@ -11,9 +14,6 @@ use godwit_protocol::{Bytes, ContainerId, Message, Millis, RecordId, SiteId};
 use tracing::warn;
 
 use super::{Event, Host, early};
-use crate::handoff::Finished;
-use crate::loop_core::{Fatal, Fate, Step};
-use crate::warm;
 
 /// The largest backward step of the clock that causes no restart. Such a step delays every pending timeout by its size.
 const SET_BACK: Millis = Millis(5_000);
@@ -66,7 +66,7 @@ impl Host {
                 self.lifecycle.judge_started_alone(&mut self.core);
                 self.report();
                 self.note_summary_facts();
-                self.restart_requested |= crate::identity::must_restart(&self.context);
+                self.restart_requested |= godwit_daemon_core::identity::must_restart(&self.context);
                 self.observe_for_placement(observed);
                 self.core.enqueue_site_input(site::Input::Load(load));
             }
@@ -193,7 +193,7 @@ impl Host {
         let effects = self.core.site.recover(now, roles, containers, open, &self.core.journaled);
         self.apply_effects(effects)?;
         early::continue_resumed(&mut self.core, &mut self.failover);
-        crate::lifecycle::drain::resume(&mut self.core);
+        godwit_daemon_core::lifecycle::drain::resume(&mut self.core);
         self.lifecycle.wake(&self.core);
         self.context.keepers.end_rebuild();
         Ok(())

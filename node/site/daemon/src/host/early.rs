@@ -5,6 +5,8 @@ use std::sync::Arc;
 
 use godwit_access::gateway::Gateway;
 use godwit_containers::traits::NetworkOps;
+use godwit_daemon_core::failover::FailoverHost;
+use godwit_daemon_core::loop_core::LoopCore;
 use godwit_protocol::handoff::direct::DirectMessage;
 use godwit_protocol::handoff::early::{ResumedEarly, may_have_run};
 use godwit_protocol::handoff::yield_::Yield;
@@ -12,8 +14,6 @@ use godwit_protocol::handoff::{Action, Stage, Task};
 use godwit_protocol::{Message, OfferId, Signed, SiteId, Verified};
 
 use super::orders;
-use crate::failover::FailoverHost;
-use crate::loop_core::LoopCore;
 
 /// Source: sends the last dirty pages and the held packets behind a `Yield`.
 pub(super) fn send_behind_yield(core: &LoopCore, offer: OfferId) {

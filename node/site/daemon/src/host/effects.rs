@@ -2,6 +2,10 @@
 
 use godwit_api::acting;
 use godwit_api::request::Notice;
+use godwit_daemon_core::gossip::publish;
+use godwit_daemon_core::history::describe::say;
+use godwit_daemon_core::loop_core::Fatal;
+use godwit_daemon_core::replica::Left;
 use godwit_ledger::replica::Effect as ReplicaEffect;
 use godwit_options::clock::now;
 use godwit_options::error::chain;
@@ -13,15 +17,11 @@ use godwit_protocol::{Message, OfferId, Signed};
 use tracing::{debug, warn};
 
 use super::{Host, actors, early, orders};
-use crate::gossip::publish;
-use crate::history::describe::say;
-use crate::loop_core::Fatal;
-use crate::replica::Left;
 
 impl Host {
     /// Performs one effect of the replica.
     pub(super) fn perform(&mut self, effect: ReplicaEffect) -> Result<(), Fatal> {
-        if crate::replica::takes_disk_space(&effect) {
+        if godwit_daemon_core::replica::takes_disk_space(&effect) {
             self.context.disk.await_room();
         }
         match self.core.ledger.perform(&self.context.net, effect)? {

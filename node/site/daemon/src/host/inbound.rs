@@ -3,6 +3,7 @@
 use std::time::Instant;
 
 use godwit_containers::NextHop;
+use godwit_daemon_core::loop_core::Step;
 use godwit_ledger::record::{SignedRecord, VerifiedRecord};
 use godwit_ledger::replica::{self, LedgerMessage};
 use godwit_ledger::state::Phase;
@@ -16,7 +17,6 @@ use godwit_protocol::{ContainerId, Message, SiteId, Verified, site};
 use tracing::{debug, warn};
 
 use super::{Host, early};
-use crate::loop_core::Step;
 
 impl Host {
     pub(super) fn handle_net_event(&mut self, event: NetEvent) {

@@ -28,6 +28,17 @@ use anyhow::Context;
 use godwit_config::storage::journal::Journal;
 use godwit_containers::migration::warm::WarmStore;
 use godwit_containers::systemd::watchdog::Watchdog;
+use godwit_daemon_core::access::Access;
+use godwit_daemon_core::context::SiteContext;
+use godwit_daemon_core::failover::FailoverHost;
+use godwit_daemon_core::failures::Failures;
+use godwit_daemon_core::handoff::{Advance, Finished};
+use godwit_daemon_core::lifecycle::LifecycleHost;
+use godwit_daemon_core::loop_core::{Fatal, LoopCore, LoopHandle, TICK};
+use godwit_daemon_core::power::Hooks;
+use godwit_daemon_core::snapshot::Publisher;
+use godwit_daemon_core::states::Subscriptions;
+use godwit_daemon_core::stop_signals::StopSignals;
 use godwit_ledger::record::VerifiedRecord;
 use godwit_ledger::replica::TimerToken;
 use godwit_ledger::state::State;
@@ -42,19 +53,8 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tracing::{info, warn};
 
-use super::access::Access;
 use super::commands::ExecSessions;
-use super::context::SiteContext;
-use super::failover::FailoverHost;
-use super::failures::Failures;
-use super::handoff::{Advance, Finished};
-use super::lifecycle::LifecycleHost;
-use super::loop_core::{Fatal, LoopCore, LoopHandle, TICK};
 use super::membership::Governance;
-use super::power::Hooks;
-use super::snapshot::Publisher;
-use super::states::Subscriptions;
-use crate::stop_signals::StopSignals;
 
 /// The delay before exiting, in which the announcement of a planned stop is sent.
 const LAST_GOSSIP: Duration = Duration::from_millis(50);
@@ -181,10 +181,10 @@ impl Host {
         self.wake()?;
         self.drain()?;
         if self.core.ledger.abstains() {
-            warn!("{}", super::replica::ABSTAINS);
+            warn!("{}", godwit_daemon_core::replica::ABSTAINS);
         }
         if !self.core.site.is_awake() {
-            warn!("{}", super::problem::UNAWARE);
+            warn!("{}", godwit_daemon_core::problem::UNAWARE);
         }
         self.measure();
         self.observe();

@@ -4,6 +4,8 @@ use std::collections::HashMap;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::time::{Duration, Instant};
 
+use godwit_daemon_core::gossip;
+use godwit_daemon_core::loop_core::Fatal;
 use godwit_ledger::neighbourhood::{Effect, Neighbourhood};
 use godwit_options::clock::now;
 use godwit_protocol::bounded::List;
@@ -17,8 +19,6 @@ use tokio::task::JoinSet;
 use tracing::debug;
 
 use super::Host;
-use crate::gossip;
-use crate::loop_core::Fatal;
 
 /// The most news of one site that are verified, on the event loop.
 const NEWS_PER_SECOND: u32 = 32;

@@ -4,6 +4,8 @@ use std::sync::Arc;
 
 use godwit_checkpoint::inventory::Terms;
 use godwit_containers::containers::FilePlan;
+use godwit_daemon_core::handoff::{Arrival, Guard, Incoming, Order, Preparation, Step, image_transfer, terms};
+use godwit_daemon_core::loop_core::LoopCore;
 use godwit_options::clock::now;
 use godwit_protocol::container::{Kind, Mode};
 use godwit_protocol::device::{BidDevices, MoveWay};
@@ -13,9 +15,6 @@ use godwit_protocol::record::offer::OfferReason;
 use godwit_protocol::returns::Returning;
 use godwit_protocol::version::{RELEASE_5_RULES, Software};
 use godwit_protocol::{ContainerId, Millis, SiteId};
-
-use crate::handoff::{Arrival, Guard, Incoming, Order, Preparation, Step, image_transfer, terms};
-use crate::loop_core::LoopCore;
 
 /// The order for a task that the site state machine has just requested.
 pub(super) fn of(core: &LoopCore, task: &Task, guard: Arc<dyn Guard>) -> Order {

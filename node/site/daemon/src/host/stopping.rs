@@ -4,10 +4,10 @@
 use std::time::Instant;
 
 use godwit_containers::systemd;
+use godwit_daemon_core::failover::Farewell;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::Host;
-use crate::failover::Farewell;
 
 #[derive(Default)]
 pub(super) struct Stopping {

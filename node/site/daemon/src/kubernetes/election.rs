@@ -6,13 +6,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use godwit_daemon_core::keeper::{Outcome, Retry};
 use godwit_kube::template::short_name;
 use godwit_kube::{Error, KeeperLease};
 use tokio::time::sleep;
 use tracing::warn;
 
 use super::{Controller, RESYNC, repeat_after};
-use crate::keeper::{Outcome, Retry};
 
 /// The time after which a Lease or a heartbeat lapses. Kubernetes waits at least 40 s for a Node's.
 const TERM: Duration = Duration::from_secs(20);

@@ -4,11 +4,11 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use godwit_daemon_core::keeper::Retry;
 use godwit_kube::{Error, MobilePod};
 
 use super::status::event;
 use super::{Controller, REMINDING, repeat_after};
-use crate::keeper::Retry;
 
 /// Interval between two checks of all Pods.
 const CHECKING: Duration = Duration::from_secs(10);

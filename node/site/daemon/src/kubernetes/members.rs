@@ -7,6 +7,7 @@ use godwit_api::operation::{Operation, Target};
 use godwit_api::view::{ContainerView, Deploy, SpecView};
 use godwit_api::{ApiProblem, Kind, acting};
 use godwit_containers::traits::LifecycleOps;
+use godwit_daemon_core::lifecycle::pod::PodReport;
 use godwit_kube::{MobilePod, MobilePodStatus, StandIn};
 use godwit_options::Scheduling;
 use godwit_protocol::ContainerId;
@@ -19,7 +20,6 @@ use tokio_util::task::AbortOnDropHandle;
 use super::deploy::deployments;
 use super::status::event;
 use super::{ANSWER, Controller, Failure, PACE, invalid};
-use crate::lifecycle::pod::PodReport;
 
 /// Timeout for a deployment, including the image pull.
 const DEPLOYING: Duration = Duration::from_secs(3600);

@@ -31,6 +31,10 @@ use godwit_api::operation::{Operation, Target};
 use godwit_api::{ApiProblem, Kind, Notice, SiteHandle, acting};
 use godwit_config::storage::layout::CORDONED;
 use godwit_containers::config::EngineKind;
+use godwit_daemon_core::context::SiteContext;
+use godwit_daemon_core::keeper::{Next, Outcome, Retry, changes, notifications};
+use godwit_daemon_core::loop_core::LoopHandle;
+use godwit_daemon_core::states::States;
 use godwit_kube::{Cluster, Resources, cluster_name};
 use godwit_protocol::actor::{Actor, Via};
 use godwit_protocol::bounded::Text;
@@ -40,11 +44,6 @@ use godwit_protocol::{Bytes, MilliCpu};
 use tokio::sync::{Notify, watch};
 use tokio::time::sleep;
 use tracing::info;
-
-use super::context::SiteContext;
-use super::loop_core::LoopHandle;
-use super::states::States;
-use crate::keeper::{Next, Outcome, Retry, changes, notifications};
 
 /// Interval for polling the node, and for reconciling when no change is signalled.
 const RESYNC: Duration = Duration::from_secs(5);

@@ -7,13 +7,13 @@ use std::time::{Duration, Instant};
 
 use godwit_api::operation::{Operation, Target};
 use godwit_api::view::{Problem, SpecView};
+use godwit_daemon_core::keeper::Retry;
 use godwit_kube::template::short_name;
 use godwit_kube::{Error, MobilePod, StandIn};
 use godwit_options::{OpenPorts, PodMember};
 
 use super::status::event;
 use super::{ANSWER, Controller, REMINDING, repeat_after};
-use crate::keeper::Retry;
 
 /// Interval between two checks of all stand-ins.
 const CHECKING: Duration = Duration::from_secs(30);

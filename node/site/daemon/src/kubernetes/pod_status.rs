@@ -5,12 +5,12 @@ use std::time::{Duration, Instant};
 
 use godwit_api::operation::{Operation, Target};
 use godwit_api::view::{ContainerState, ContainerView, Health};
+use godwit_daemon_core::lifecycle::pod::{PodPhase, PodReport};
 use godwit_kube::{MobilePod, StandIn, StandInStatus};
 use serde_json::Value;
 
 use super::status::event;
 use super::{Controller, Failure};
-use crate::lifecycle::pod::{PodPhase, PodReport};
 
 /// The time that a site gets to send a report.
 const REPORTING: Duration = Duration::from_secs(3);

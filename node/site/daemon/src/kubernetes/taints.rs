@@ -10,6 +10,8 @@ use std::time::{Duration, Instant};
 use godwit_api::operation::{Operation, Target};
 use godwit_containers::config::EngineKind;
 use godwit_containers::image::book::Room;
+use godwit_daemon_core::activity::Request;
+use godwit_daemon_core::keeper::Retry;
 use godwit_kube::{MobilePod, Taints};
 use godwit_options::Scheduling;
 use godwit_protocol::ContainerId;
@@ -19,8 +21,6 @@ use godwit_protocol::site::{Input, Observation};
 
 use super::status::event;
 use super::{ANSWER, Controller, Failure, RESYNC, repeat_after};
-use crate::activity::Request;
-use crate::keeper::Retry;
 
 /// Interval between two offers of a Pod that must leave.
 const OFFERING: Duration = Duration::from_secs(60);

@@ -6,6 +6,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use godwit_daemon_core::keeper::{Next, Outcome, changes};
+use godwit_daemon_core::loop_core::LoopCore;
 use godwit_ledger::light::certified_record::CertifiedRecord;
 use godwit_ledger::light::validator_chain::{ValidatorChain, Validators};
 use godwit_ledger::recover::{Accepted, Break, recovery_of};
@@ -15,8 +17,6 @@ use godwit_protocol::bounded::List;
 use tracing::error;
 
 use super::{Governance, wire};
-use crate::keeper::{Next, Outcome, changes};
-use crate::loop_core::LoopCore;
 
 const POLL: Duration = Duration::from_secs(2);
 
@@ -36,7 +36,7 @@ impl Governance {
         Some(ValidatorChain { links: List::first(links) })
     }
 
-    /// Keeps [`Standing::ban`](crate::loop_core::Standing::ban) current.
+    /// Keeps [`Standing::ban`](godwit_daemon_core::loop_core::Standing::ban) current.
     pub(super) fn watch_for_ban(self: Arc<Self>) {
         let keeper =
             self.context.keepers.define("ban", "ask whether a recovery has banned this site").also_during_rebuild();

@@ -8,6 +8,8 @@ use std::time::{Duration, Instant};
 
 use godwit_api::error::ApiProblem;
 use godwit_api::view::{ProposalState, ProposedChange};
+use godwit_daemon_core::keeper::{Next, Outcome, changes};
+use godwit_daemon_core::loop_core::LoopCore;
 use godwit_ledger::ephemeral::Removal;
 use godwit_ledger::state::State;
 use godwit_options::clock::now;
@@ -21,8 +23,6 @@ use super::book::Entry;
 use super::seats::{TURN, turns_ahead};
 use super::wire::{Answer, Request};
 use super::{Governance, conflict};
-use crate::keeper::{Next, Outcome, changes};
-use crate::loop_core::LoopCore;
 
 const POLL: Duration = Duration::from_secs(2);
 

@@ -6,6 +6,7 @@ use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::view::{InvitationState, InvitationView, Invite, Invited};
 use godwit_config::storage::json;
 use godwit_config::storage::layout::INVITATIONS;
+use godwit_daemon_core::problem::unsaved;
 use godwit_ledger::state::State;
 use godwit_options::clock::now;
 use godwit_protocol::record::membership::Role;
@@ -14,7 +15,6 @@ use godwit_protocol::{Hash, Millis, Signed, SiteId};
 use super::issued::Issued;
 use super::wire::{Invitation, Token};
 use super::{Governance, conflict};
-use crate::problem::unsaved;
 
 const LONGEST: Millis = Millis(7 * 86_400_000);
 
@@ -147,7 +147,7 @@ fn check_terms(state: &State, issued: &Issued, lifetime: Millis) -> Result<(), A
         return Err(invalid("an observer cannot be ephemeral").remedy("leave `--role` or `--ephemeral` out"));
     }
     if issued.ephemeral {
-        crate::gate::check(state)?;
+        godwit_daemon_core::gate::check(state)?;
     }
     Ok(())
 }

@@ -36,6 +36,9 @@ use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::view::{ProposalView, ProposedChange};
 use godwit_config::storage::layout::{INVITATIONS, PROPOSALS};
 use godwit_config::storage::{damage, json};
+use godwit_daemon_core::context::SiteContext;
+use godwit_daemon_core::problem::unsaved;
+use godwit_daemon_core::snapshot::Snapshots;
 use godwit_ledger::state::State;
 use godwit_net::Protocol;
 use godwit_options::clock::now;
@@ -43,14 +46,9 @@ use godwit_protocol::actor::Actor;
 use godwit_protocol::record::quorum_recovery::RecoveryPlan;
 use godwit_protocol::{Event, Hash, SiteId};
 use parking_lot::Mutex;
-pub(super) use proposer::ENOUGH_VALIDATORS;
 use tokio::sync::Notify;
 use tracing::{debug, warn};
 pub(super) use validator::Validator;
-
-use super::context::SiteContext;
-use super::problem::unsaved;
-use super::snapshot::Snapshots;
 
 /// A site's proposals and invitations, shared by the tasks that serve them.
 pub(super) struct Governance {

@@ -5,6 +5,9 @@
 use std::time::Instant;
 
 use godwit_api::error::ApiProblem;
+use godwit_daemon_core::loop_core::{LoopCore, Step};
+use godwit_daemon_core::problem::unsaved;
+use godwit_daemon_core::replica::Pledge;
 use godwit_ledger::block::{Block, Height};
 use godwit_ledger::recover::{self, recovery_in};
 use godwit_ledger::replica::Input;
@@ -14,9 +17,6 @@ use tracing::warn;
 
 use super::wire::{Answer, RecoveryStep, Survey};
 use super::{Governance, conflict};
-use crate::loop_core::{LoopCore, Step};
-use crate::problem::unsaved;
-use crate::replica::Pledge;
 
 impl Governance {
     pub(super) async fn take_part(&self, from: SiteId, step: RecoveryStep) -> Result<Answer, ApiProblem> {

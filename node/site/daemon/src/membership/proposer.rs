@@ -8,6 +8,10 @@ use futures::future::join_all;
 use godwit_api::acting;
 use godwit_api::error::ApiProblem;
 use godwit_api::view::{ProposalView, ProposedChange, SiteView};
+use godwit_daemon_core::advice;
+use godwit_daemon_core::advice::ENOUGH_VALIDATORS;
+use godwit_daemon_core::history::describe::mesh_change;
+use godwit_daemon_core::keeper::{Next, Outcome, notifications};
 use godwit_ledger::state::State;
 use godwit_net::{OpenError, Protocol};
 use godwit_options::clock::now;
@@ -22,9 +26,6 @@ use super::book::Entry;
 use super::preview::ChangePreview;
 use super::wire::{self, Answer, Approval, Ask, OperatorApproval, Petition, Request};
 use super::{Governance, conflict};
-use crate::advice;
-use crate::history::describe::mesh_change;
-use crate::keeper::{Next, Outcome, notifications};
 
 /// Interval between rounds of approval requests: `EAGER` during a proposal's first `EAGER_FOR`, while a command waits
 /// for the outcome, then `SLOW`, while admins decide.
@@ -34,9 +35,6 @@ const SLOW: Duration = Duration::from_secs(2);
 
 /// The longest time for which a validator's departure waits until the mesh has taken its seat.
 const HANDOVER: Millis = Millis(60_000);
-
-/// The fewest validators that tolerate a failure in any mesh.
-pub const ENOUGH_VALIDATORS: usize = 4;
 
 impl Governance {
     async fn preview(&self, change: &Change) -> Result<ChangePreview, ApiProblem> {

@@ -16,6 +16,9 @@ use godwit_api::resolve::{Candidate, one};
 use godwit_api::view::{Recover, RecoveryView};
 use godwit_config::storage::rebuild::{FORGOT, UsedMark};
 use godwit_config::storage::recoveries;
+use godwit_daemon_core::loop_core::{LoopCore, Step};
+use godwit_daemon_core::problem::unsaved;
+use godwit_daemon_core::replica::Pledge;
 use godwit_ledger::block::{Block, Height};
 use godwit_ledger::recover::{self, Accepted};
 use godwit_ledger::replica::{Input, LedgerMessage};
@@ -29,9 +32,6 @@ use tokio::time::timeout;
 
 use super::wire::{Answer, RecoveryStep, Request, Survey};
 use super::{Governance, conflict};
-use crate::loop_core::{LoopCore, Step};
-use crate::problem::unsaved;
-use crate::replica::Pledge;
 
 /// The longest wait for blocks that a connected site has. It is below the deadline of a request between sites.
 const FETCH_WAIT: Duration = Duration::from_secs(8);

@@ -7,6 +7,11 @@ use std::time::{Duration, Instant};
 
 use godwit_api::error::ApiProblem;
 use godwit_api::view::ProposedChange;
+use godwit_daemon_core::admission::AnnouncedGrants;
+use godwit_daemon_core::gossip::Abstains;
+use godwit_daemon_core::history::describe::mesh_change;
+use godwit_daemon_core::keeper::{Next, Outcome, Retry, changes};
+use godwit_daemon_core::loop_core::LoopCore;
 use godwit_ledger::seats::{Seats, Sighting};
 use godwit_options::clock::{self, now};
 use godwit_os::deadline::scaled;
@@ -21,11 +26,6 @@ use super::book::Entry;
 use super::preview::LAG_MAX;
 use super::wire::{Answer, Request};
 use super::{Governance, conflict};
-use crate::admission::AnnouncedGrants;
-use crate::gossip::Abstains;
-use crate::history::describe::mesh_change;
-use crate::keeper::{Next, Outcome, Retry, changes};
-use crate::loop_core::LoopCore;
 
 const POLL: Duration = Duration::from_millis(500);
 

@@ -2,6 +2,8 @@
 
 use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::view::{MeshView, OutdatedView, ParameterView};
+use godwit_daemon_core::loop_core::{LoopCore, LoopHandle};
+use godwit_daemon_core::problem::future_lead;
 use godwit_options::clock::now;
 use godwit_protocol::parameters::{DEFINITIONS, Definition};
 use godwit_protocol::record::abort::ReclaimApproval;
@@ -9,9 +11,6 @@ use godwit_protocol::record::amendment::{Amendment, MeshChange, MeshProposal};
 use godwit_protocol::record::membership::{Member, Proposal};
 use godwit_protocol::version::{NEWEST_RULES, Software};
 use godwit_protocol::{Message, RecordId, Signable, Signed, SiteId, Verified};
-
-use crate::loop_core::{LoopCore, LoopHandle};
-use crate::problem::future_lead;
 
 /// Handle that checks, signs and submits changes of the mesh on the event loop, against the replica's newest state.
 #[derive(Clone)]
@@ -65,7 +64,7 @@ fn approve(core: &LoopCore, proposal: Proposal) -> Result<Signed<Proposal>, ApiP
         return Err(ApiProblem::new(Kind::Conflict, format!("the membership is at epoch {epoch}"))
             .remedy("make the proposal for that epoch"));
     }
-    crate::advice::check_change(state, &proposal.change)?;
+    godwit_daemon_core::advice::check_change(state, &proposal.change)?;
     sign_as_validator(core, proposal)
 }
 

@@ -4,12 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use godwit_api::request::Notice;
+use godwit_daemon_core::snapshot::{Snapshot, Snapshots};
+use godwit_daemon_core::states::StateTable;
 use godwit_options::clock::now;
 use godwit_protocol::{ContainerId, Epoch, Time};
 use tokio::sync::{broadcast, watch};
-
-use crate::snapshot::{Snapshot, Snapshots};
-use crate::states::StateTable;
 
 /// Announces endings until the site stops.
 pub(super) async fn announce(

@@ -50,7 +50,7 @@ impl ReadApi for Reads {
     }
 
     fn machines(&self) -> Pending<MachinesView> {
-        self.view(|snapshot, _| Ok(crate::passages::matrix(snapshot)))
+        self.view(|snapshot, _| Ok(godwit_daemon_core::passages::matrix(snapshot)))
     }
 
     fn members(&self) -> Pending<MembersView> {

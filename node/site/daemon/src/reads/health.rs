@@ -9,33 +9,27 @@ use godwit_api::view::{DrainReport, HealthView, Problem, ProblemSeverity, Proble
 use godwit_config::storage::layout::ENGINE;
 use godwit_containers::containers::recently_evicted;
 use godwit_containers::engine::docker::Exposure;
+use godwit_containers::traits::LifecycleOps;
 use godwit_containers::{Check, ListedContainer, State};
+use godwit_daemon_core::activity::Activity;
+use godwit_daemon_core::advice;
+use godwit_daemon_core::findings::common;
+use godwit_daemon_core::gossip::SETTLED;
+use godwit_daemon_core::history::History;
+use godwit_daemon_core::problem::{UNAWARE, UNAWARE_REMEDY, in_time};
+use godwit_daemon_core::replica::ABSTAINS;
+use godwit_daemon_core::snapshot::Snapshot;
 use godwit_ledger::state::Auction;
 use godwit_net::{ALONE_PROBLEM, ALONE_REMEDY};
 use godwit_options::clock::now;
-use godwit_protocol::attributes::Attributes;
 use godwit_protocol::record::membership::Role;
-use godwit_protocol::version::{NEWEST_RULES, SiteStatus};
 use godwit_protocol::{ContainerId, Millis, SiteId};
 use tokio::task::spawn_blocking;
 
 use super::{Parts, Reads};
-use crate::activity::Activity;
-use crate::advice;
-use crate::gossip::{Abstains, SETTLED};
-use crate::history::History;
-use crate::membership::ENOUGH_VALIDATORS;
-use crate::problem::{UNAWARE, UNAWARE_REMEDY, in_time};
-use crate::replica::ABSTAINS;
-use crate::snapshot::Snapshot;
-use crate::states::StateTable;
-use godwit_containers::traits::LifecycleOps;
 
 /// Time without a tick after which the event loop is reported as hung.
 const HANGS: Millis = Millis(5_000);
-
-/// For how long health reports a container that has exited right after arriving.
-const EARLY_EXIT_SHOWN: Millis = Millis(3_600_000);
 
 impl Reads {
     /// Builds the health report.
@@ -79,7 +73,7 @@ impl Reads {
         }
         let filling = room.and_then(Result::ok).unwrap_or_default();
         let snapshot = self.snapshots.latest().await?;
-        let mut health = snapshot.diagnose(&self.parts, checks, &states, filling);
+        let mut health = self.parts.diagnose(&snapshot, checks, &states, filling);
         health.notes.extend(guest_pods);
         for (id, engine_id) in paused.into_iter().filter(|(id, _)| snapshot.is_at_rest(id)) {
             let problem = format!("{} was paused in its engine, and not by Godwit", snapshot.history.container(&id));
@@ -93,7 +87,7 @@ impl Reads {
         }));
         if snapshot.draining
             && let Some(Ok(connections)) =
-                in_time(crate::lifecycle::drain::dependent_connections(&self.parts.context)).await
+                in_time(godwit_daemon_core::lifecycle::drain::dependent_connections(&self.parts.context)).await
         {
             health.notes.extend(DrainReport { on: true, connections, ..DrainReport::default() }.connections_problem());
         }
@@ -129,38 +123,19 @@ impl Reads {
     }
 }
 
-impl Snapshot {
-    /// Reports the containers that run here by an early handoff whose `Receipt` is not committed.
-    fn uncommitted_arrivals(&self, states: &BTreeMap<ContainerId, State>) -> impl Iterator<Item = Problem> {
-        let arrived = self.state.offers().filter(|(offer, auction)| {
-            auction.receiver().is_none()
-                && self.state.taker(offer) == Some(self.me)
-                && states.get(&auction.body.container) == Some(&State::Running)
-        });
-        arrived.map(|(_, auction)| Problem {
-            problem: format!(
-                "{} runs here, but the ledger still has it at {}, so it takes no commands",
-                self.history.container(&auction.body.container),
-                self.history.site(&auction.source)
-            ),
-            remedy: Some(
-                "bring the validators back, and its move ends by itself. A reclaim would end this copy".to_owned(),
-            ),
-        })
-    }
-
+impl Parts {
     /// Collects the site's problems and notes. `checks` are the host checks, or `None` if they timed out; `states` are
     /// the engine's container states; `filling` has an archive's notes.
     fn diagnose(
         &self,
-        parts: &Parts,
+        snapshot: &Snapshot,
         checks: Option<Vec<Check>>,
         states: &BTreeMap<ContainerId, State>,
         filling: Vec<Problem>,
     ) -> HealthView {
-        let state = &self.state;
-        let is_settled = now().since(parts.context.started) > SETTLED;
-        let is_away = |site: &SiteId| is_settled && !self.is_heard(site);
+        let state = &snapshot.state;
+        let is_settled = now().since(self.context.started) > SETTLED;
+        let is_away = |site: &SiteId| is_settled && !snapshot.is_heard(site);
         let mut problems: Vec<Problem> = state
             .members()
             .filter(|member| state.is_suspended(&member.site))
@@ -170,70 +145,67 @@ impl Snapshot {
             })
             .collect();
         let has_ended = |auction: &Auction| matches!(states.get(&auction.body.container), Some(State::Ended { .. }));
-        problems.extend(
-            state
-                .offers()
-                .filter(|(offer, _)| state.is_reclaimable(offer))
-                .filter_map(|(_, auction)| stranded(auction, &self.me, has_ended(auction), is_away, &self.history)),
-        );
+        problems.extend(state.offers().filter(|(offer, _)| state.is_reclaimable(offer)).filter_map(|(_, auction)| {
+            stranded(auction, &snapshot.me, has_ended(auction), is_away, &snapshot.history)
+        }));
         let remedy = "check the container engine's log and the machine's load";
         let checks = checks.unwrap_or_else(|| vec![Check::new("engine", false, "no answer", remedy)]);
-        let needs_engine = state.member(&self.me).is_none_or(|me| me.role != Role::Observer);
+        let needs_engine = state.member(&snapshot.me).is_none_or(|me| me.role != Role::Observer);
         problems.extend(checks.into_iter().filter(|check| !check.ok && needs_engine).map(|check| {
             let problem = format!("{}: {}", check.name, check.found);
             Problem { problem, remedy: Some(check.remedy) }
         }));
         let names = |is_so: fn(&State) -> bool| -> Vec<String> {
-            let so = states.iter().filter(|(id, state)| is_so(state) && self.is_at_rest(id));
-            so.map(|(id, _)| self.history.container(id)).collect()
+            let so = states.iter().filter(|(id, state)| is_so(state) && snapshot.is_at_rest(id));
+            so.map(|(id, _)| snapshot.history.container(id)).collect()
         };
         let absent = names(|state| *state == State::Absent);
         problems.extend(common("the engine no longer has", &absent, "to deploy them again, first run: godwit rm"));
-        problems.extend(super::standing::no_member(self, &parts.context.config.data_dir));
-        problems.extend(self.too_old());
-        problems.extend(self.standing.held.iter().map(|id| held(&self.history.container(id))));
-        problems.extend(self.judge_constraints(parts.context.mandate().as_ref()));
-        let defaults = crate::constraints::with_defaults(&parts.context, &Default::default());
+        problems.extend(super::standing::no_member(snapshot, &self.context.config.data_dir));
+        problems.extend(snapshot.too_old());
+        problems.extend(snapshot.standing.held.iter().map(|id| held(&snapshot.history.container(id))));
+        problems.extend(snapshot.judge_constraints(self.context.mandate().as_ref()));
+        let defaults = godwit_daemon_core::constraints::with_defaults(&self.context, &Default::default());
         problems.extend(defaults.err().map(|bad| Problem { problem: bad.error, remedy: bad.remedy }));
-        let (exited, supervised) = self.judge_containers(&parts.states.table(), states);
-        let (unprotected, leftovers) = self.judge_protection(&parts.states.table());
+        let (exited, supervised) = snapshot.judge_containers(&self.states.table(), states);
+        let (unprotected, leftovers) = snapshot.judge_protection(&self.states.table());
         problems.extend(exited.into_iter().chain(unprotected));
-        problems.extend(self.judge_ports(&parts.context.config.data_dir));
-        problems.extend(parts.names.problem());
-        problems.extend(parts.context.outdated_pods.lock().values().cloned());
-        problems.extend(crate::lan::problems(&parts.context, state));
-        let (twins, former_twins) = crate::identity::twins(&parts.context);
+        problems.extend(snapshot.judge_ports(&self.context.config.data_dir));
+        problems.extend(self.names.problem());
+        problems.extend(self.context.outdated_pods.lock().values().cloned());
+        problems.extend(godwit_daemon_core::lan::problems(&self.context, state));
+        let (twins, former_twins) = godwit_daemon_core::identity::twins(&self.context);
         problems.extend(twins);
-        let (closed, excluded) = self.judge_entry_ports(&parts.states.table());
-        problems.extend(closed.into_iter().chain(parts.lan_names.problems()));
-        let (reserve, mut guests) = parts.context.disk.health();
+        let (closed, excluded) = snapshot.judge_entry_ports(&self.states.table());
+        problems.extend(closed.into_iter().chain(self.lan_names.problems()));
+        let (reserve, mut guests) = self.context.disk.health();
         problems.extend(reserve);
-        guests.extend(recently_evicted(&parts.context.config.data_dir.join(ENGINE)).into_iter().map(|name| Problem {
+        guests.extend(recently_evicted(&self.context.config.data_dir.join(ENGINE)).into_iter().map(|name| Problem {
             problem: format!("a copy of {name} was ended here, and its last files are set aside"),
             remedy: Some("see `godwit aside list`. This is shown for a day".to_owned()),
         }));
-        let (unfilled, elsewhere) = self.judge_fleets(&parts.states.table());
+        let (unfilled, elsewhere) = snapshot.judge_fleets(&self.states.table());
         problems.extend(unfilled);
         guests.extend(elsewhere);
-        let (failing, backups) = self.judge_backups(&parts.states.table());
+        let (failing, backups) = snapshot.judge_backups(&self.states.table());
         problems.extend(failing);
-        let name = |container: &ContainerId| self.history.container(container);
-        let hooks = parts.context.runtime.failing_hooks().into_iter().map(|(id, why)| {
+        let name = |container: &ContainerId| snapshot.history.container(container);
+        let hooks = self.context.runtime.failing_hooks().into_iter().map(|(id, why)| {
             let remedy = format!("the site keeps trying; `godwit update {} --after-move` changes the hook", name(&id));
             (id, format!("{}: {why}", name(&id)), Some(remedy))
         });
-        let losses = parts.context.sleepers().losses().into_iter().map(|(id, why)| {
+        let losses = self.context.sleepers().losses().into_iter().map(|(id, why)| {
             let remedy = "it has its files. This is shown for a day, or until it is stopped or removed".to_owned();
             (id, format!("{} has lost its memory in its sleep: {why}", name(&id)), Some(remedy))
         });
-        let (sleepers, mut troubles) = (parts.context.sleepers(), parts.context.sleep_troubles.lock().clone());
+        let (sleepers, mut troubles) = (self.context.sleepers(), self.context.sleep_troubles.lock().clone());
         troubles.extend(sleepers.all().iter().filter_map(|sleep| {
             let stuck = sleepers.stuck(&sleep.leader())?;
             Some((sleep.leader(), (format!("does not wake: {}", stuck.reason), Some(stuck.remedy()))))
         }));
         let troubles = troubles.into_iter().map(|(id, (what, remedy))| (id, format!("{} {what}", name(&id)), remedy));
         let exposed = |part: Exposure| {
-            part.all(&parts.context.config.run_dir).into_iter().filter(|(id, _)| states.contains_key(id))
+            part.all(&self.context.config.run_dir).into_iter().filter(|(id, _)| states.contains_key(id))
         };
         let unsheltered = exposed(Exposure::Files).map(|(id, why)| {
             let remedy =
@@ -249,38 +221,40 @@ impl Snapshot {
             remedy: Some("free space with `godwit image prune`, or keep the image's archive".to_owned()),
         });
         for (container, problem, remedy) in hooks.chain(losses).chain(troubles).chain(unsheltered).chain(unmirrored) {
-            if self.is_operators(&container) { &mut problems } else { &mut guests }.push(Problem { problem, remedy });
+            if snapshot.is_operators(&container) { &mut problems } else { &mut guests }
+                .push(Problem { problem, remedy });
         }
-        let (no_archive, few_archives) = parts.context.retention.judge_mesh(state, self.is_archive);
-        problems.extend(no_archive.filter(|_| self.is_awake && is_settled));
-        let (disputed, clocks) = self.judge_clocks(&parts.context.mesh_clock.differences());
+        let (no_archive, few_archives) = self.context.retention.judge_mesh(state, snapshot.is_archive);
+        problems.extend(no_archive.filter(|_| snapshot.is_awake && is_settled));
+        let (disputed, clocks) = snapshot.judge_clocks(&self.context.mesh_clock.differences());
         problems.extend(disputed);
-        let (standing, pending) = self.judge_standing(now());
+        let (standing, pending) = snapshot.judge_standing(now());
         problems.splice(..0, standing);
         // A connection outlasts a cut by half a minute, and a banned site's is of no use.
-        let is_up =
-            |site: &SiteId| parts.context.net.is_reachable(site) && (!self.standing.is_cut_off || self.is_heard(site));
-        let validators = self.validators(is_up);
+        let is_up = |site: &SiteId| {
+            self.context.net.is_reachable(site) && (!snapshot.standing.is_cut_off || snapshot.is_heard(site))
+        };
+        let validators = snapshot.validators(is_up);
         let (problem, notes) = judge(&validators, advice::tolerate_a_loss(state));
         problems.extend(problem);
-        let (dead, absent) = if is_settled { self.judge_absences(now()) } else { Default::default() };
+        let (dead, absent) = if is_settled { snapshot.judge_absences(now()) } else { Default::default() };
         problems.extend(dead);
         if validators.margin < 0 {
-            problems.extend(self.uncommitted_arrivals(states));
+            problems.extend(snapshot.uncommitted_arrivals(states));
         }
-        let stalled = now().since(self.observed.at);
+        let stalled = now().since(snapshot.observed.at);
         if stalled.0 > HANGS.0 * u64::from(godwit_os::deadline::scale()) {
             let remedy = Some("check the data directory's disk and the machine's load".to_owned());
             problems
                 .push(Problem { problem: format!("the event loop has not run for {} s", stalled.0 / 1000), remedy });
         }
-        if parts.context.net.reach().is_alone() {
+        if self.context.net.reach().is_alone() {
             problems.push(Problem { problem: ALONE_PROBLEM.to_owned(), remedy: Some(ALONE_REMEDY.to_owned()) });
         }
-        if !self.is_awake {
+        if !snapshot.is_awake {
             problems.push(Problem { problem: UNAWARE.to_owned(), remedy: Some(UNAWARE_REMEDY.to_owned()) });
         }
-        if self.abstains {
+        if snapshot.abstains {
             problems.push(Problem {
                 problem: ABSTAINS.to_owned(),
                 remedy: Some(
@@ -295,9 +269,9 @@ impl Snapshot {
             .chain(pending)
             .chain(uncopied)
             .chain(
-                parts.context.keepers.failing().into_iter().map(|it| Problem { problem: it.error, remedy: it.remedy }),
+                self.context.keepers.failing().into_iter().map(|it| Problem { problem: it.error, remedy: it.remedy }),
             )
-            .chain(godwit_config::storage::damage::notes(&parts.context.config.data_dir))
+            .chain(godwit_config::storage::damage::notes(&self.context.config.data_dir))
             .chain(godwit_containers::systemd::watchdog::is_missing().then(|| Problem {
                 problem: "this site's unit allows no watchdog, so systemd does not restart it if it hangs".to_owned(),
                 remedy: Some(
@@ -305,17 +279,17 @@ impl Snapshot {
                 ),
             }))
             .chain(leftovers)
-            .chain(self.judge_agreements(&parts.context))
-            .chain(self.judge_followers(&parts.context))
+            .chain(snapshot.judge_agreements(&self.context))
+            .chain(snapshot.judge_followers(&self.context))
             .chain(absent)
-            .chain(self.judge_releases(&parts.gateway.client_rules()))
-            .chain(self.abstention_notes())
-            .chain(self.judge_ephemeral_sites(is_away))
-            .chain(godwit_space::health_note(&parts.context.config.data_dir))
+            .chain(snapshot.judge_releases(&self.gateway.client_rules()))
+            .chain(snapshot.abstention_notes())
+            .chain(snapshot.judge_ephemeral_sites(is_away))
+            .chain(godwit_space::health_note(&self.context.config.data_dir))
             .chain(filling)
             .chain(few_archives)
-            .chain(self.judge_jobs(&parts.context))
-            .chain(self.judge_reboots(now()))
+            .chain(snapshot.judge_jobs(&self.context))
+            .chain(snapshot.judge_reboots(now()))
             .chain(guests)
             .chain(clocks)
             .chain(backups)
@@ -328,90 +302,8 @@ impl Snapshot {
             problems,
             notes,
             validators: Some(validators),
-            backups: self.backup_ages(&parts.states.table()),
+            backups: snapshot.backup_ages(&self.states.table()),
         }
-    }
-
-    /// Returns problems for containers that exited right after a handoff, and notes for those that run again.
-    fn judge_containers(
-        &self,
-        table: &StateTable,
-        states: &BTreeMap<ContainerId, State>,
-    ) -> (Vec<Problem>, Vec<Problem>) {
-        let (mut problems, mut notes) = (Vec::new(), Vec::new());
-        let is_here = |id: &ContainerId| self.state.container(id).is_some_and(|known| known.owner == self.me);
-        for exit in table
-            .early_exits(&self.me)
-            .iter()
-            .filter(|exit| is_here(&exit.container) && now().since(exit.at) < EARLY_EXIT_SHOWN)
-        {
-            let name = self.history.container(&exit.container);
-            let remedy = format!(
-                "the move may have caused that: see `godwit logs {name}` and `godwit timeline {}`",
-                exit.offer.short()
-            );
-            let list = if matches!(states.get(&exit.container), Some(State::Ended { .. })) {
-                &mut problems
-            } else {
-                &mut notes
-            };
-            list.push(Problem { problem: format!("{name} {exit}"), remedy: Some(remedy) });
-        }
-        (problems, notes)
-    }
-
-    /// Whether this site owns a container that is neither offered nor frozen.
-    pub(super) fn is_at_rest(&self, id: &ContainerId) -> bool {
-        self.state.container(id).is_some_and(|known| known.owner == self.me && known.open.is_none())
-            && !self.frozen.contains(id)
-    }
-
-    /// Whether a validator withholds its votes. A site of 0.4.0 does not announce that.
-    fn is_abstaining(&self, site: &SiteId) -> bool {
-        if *site == self.me {
-            return self.abstains || self.standing.pledged.is_some();
-        }
-        let peer = self.observed.sites.get(site).filter(|peer| peer.announces);
-        peer.and_then(|peer| peer.attributes.as_deref()).is_some_and(Attributes::has::<Abstains>)
-    }
-
-    fn abstention_notes(&self) -> impl Iterator<Item = Problem> {
-        let others = self.state.validators().iter().filter(|site| **site != self.me && self.is_abstaining(site));
-        others.map(|site| Problem {
-            problem: format!("{} is up, but does not vote, so it counts as down", self.history.site(site)),
-            remedy: Some("`godwit health` there says why".to_owned()),
-        })
-    }
-
-    fn validators(&self, is_connected: impl Fn(&SiteId) -> bool) -> ValidatorsView {
-        let all = self.state.validators();
-        let down = all.iter().filter(|site| self.is_abstaining(site) || (**site != self.me && !is_connected(site)));
-        let down: Vec<String> = down.map(|site| self.history.site(site)).collect();
-        let (total, up, needed) = (all.len(), all.len() - down.len(), self.state.quorum().needed());
-        let is_candidate =
-            |site: &SiteId| advice::is_promotable(&self.state, site) && (*site == self.me || is_connected(site));
-        let sites = total + self.state.members().filter(|member| is_candidate(&member.site)).count();
-        let margin = up.cast_signed() as i64 - needed.cast_signed() as i64;
-        ValidatorsView {
-            total,
-            up,
-            needed,
-            margin,
-            down,
-            should_promote: total == needed && sites >= ENOUGH_VALIDATORS,
-        }
-    }
-
-    /// Reports a problem if a validator follows a newer rules version than this release supports.
-    fn too_old(&self) -> Option<Problem> {
-        let peers = self.state.validators().iter().filter_map(|site| self.observed.sites.get(site));
-        let statuses =
-            peers.filter(|peer| peer.announces).filter_map(|peer| peer.attributes.as_ref()?.get::<SiteStatus>());
-        let rules = statuses.map(|status| status.rules).max()?;
-        (rules > NEWEST_RULES).then(|| Problem {
-            problem: format!("a validator follows rules {rules}, and this godwit supports rules up to {NEWEST_RULES}"),
-            remedy: Some("upgrade godwit on this site; its data is kept, and it catches up by itself".to_owned()),
-        })
     }
 }
 
@@ -491,14 +383,6 @@ fn stranded(
         return None;
     };
     Some(Problem { problem, remedy: Some(remedy) })
-}
-
-/// Builds one problem for several containers, with one command that names them all; `None` if there are no names.
-pub(super) fn common(problem: &str, names: &[String], remedy: &str) -> Option<Problem> {
-    (!names.is_empty()).then(|| Problem {
-        problem: format!("{problem}: {}", names.join(", ")),
-        remedy: Some(format!("{remedy} {}", names.join(" "))),
-    })
 }
 
 #[cfg(test)]

@@ -4,19 +4,17 @@ use godwit_api::caller::Caller;
 use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::request::FOUND_MAX;
 use godwit_api::routes::BLOCKS_MAX;
-use godwit_api::view::{BlockView, Explanation, HandoffView, ProofCheck, ProvedRecord, RecordView};
+use godwit_api::view::{BlockView, Explanation, HandoffView, ProofCheck, ProvedRecord};
+use godwit_daemon_core::history::History;
+use godwit_daemon_core::history::describe::summary;
+use godwit_daemon_core::snapshot::Snapshot;
 use godwit_ledger::block::{Committed, Height};
 use godwit_ledger::light::bundle::Bundle;
-use godwit_ledger::record::{SignedRecord, record_id};
 use godwit_ledger::recover::{Accepted, recovery_of};
 use godwit_ledger::store::{Archive, StoreError};
 use godwit_options::error::chain;
 use godwit_protocol::record::membership::Role;
 use godwit_protocol::{Event, OfferId, RecordId, SiteId};
-
-use crate::history::History;
-use crate::history::describe::summary;
-use crate::snapshot::Snapshot;
 
 /// Maximum number of blocks that are scanned for the end of an old offer.
 const REPLAYED_MAX: usize = 10_000;
@@ -103,39 +101,6 @@ impl Stored<'_> {
             }
         }
         Ok(history)
-    }
-}
-
-impl Snapshot {
-    fn block(&self, committed: &Committed) -> BlockView {
-        let header = &committed.block.header;
-        let view = |record: &SignedRecord| Some(self.record(record_id(&header.mesh, record).ok()?, record));
-        BlockView {
-            height: header.height.0,
-            time: header.time,
-            hash: header.hash(),
-            parent: header.parent,
-            state_root: header.state,
-            proposer: header.proposer,
-            proposer_name: self.history.site(&header.proposer),
-            round: committed.certificate.round,
-            signers: u32::try_from(committed.certificate.signatures.len()).unwrap_or(u32::MAX),
-            records: committed.block.records.iter().filter_map(view).collect(),
-        }
-    }
-
-    pub(super) fn record(&self, id: RecordId, record: &SignedRecord) -> RecordView {
-        let message = &record.body.message;
-        RecordView {
-            record: id,
-            author: record.author,
-            author_name: self.history.site(&record.author),
-            kind: message.name().to_owned(),
-            summary: summary(message, &self.history),
-            message: message.untagged().clone(),
-            attributes: message.attributes().clone(),
-            actor: self.history.actor_of(message),
-        }
     }
 }
 

@@ -3,27 +3,18 @@
 //! Invariant: the loop publishes before it acknowledges a write or sends a notice, so a later read sees that change.
 //! Invariant: no read waits for the loop, and the loop waits for no read.
 
-mod absences;
-mod agreements;
-mod alone;
-mod backups;
-mod clocks;
 mod endings;
-mod ephemeral;
 mod failures;
 mod handle;
 mod health;
-mod jobs;
 mod ledger;
 mod overview;
-mod releases;
 mod search;
 mod standing;
 #[cfg(test)]
 mod tests;
 mod usage;
 mod vehicles;
-mod volumes;
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock, Weak};
@@ -33,6 +24,12 @@ use godwit_api::error::ApiProblem;
 use godwit_api::pending::Pending;
 use godwit_api::view::{ContainerState, ContainerView, EndingView, StatusView};
 use godwit_containers::migration::warm::WarmStore;
+use godwit_daemon_core::backups::Backups;
+use godwit_daemon_core::context::SiteContext;
+use godwit_daemon_core::problem::stopping;
+use godwit_daemon_core::remote::Remote;
+use godwit_daemon_core::snapshot::{Publisher, Snapshot, Snapshots};
+use godwit_daemon_core::states::States;
 use godwit_daemon_routing::names::NameService;
 use godwit_ledger::store::Archive;
 use godwit_options::clock::now;
@@ -43,13 +40,7 @@ use tokio::task::spawn_blocking;
 use usage::UsageLog;
 pub(super) use vehicles::Reception;
 
-use super::backups::Backups;
-use super::context::SiteContext;
 use super::membership::Governance;
-use super::problem::stopping;
-use super::remote::Remote;
-use super::snapshot::{Publisher, Snapshot, Snapshots};
-use super::states::States;
 
 /// Limits on concurrent reads from memory and from the block store. They are separate so that a long search never
 /// delays `status`.

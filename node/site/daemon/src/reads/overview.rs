@@ -10,6 +10,8 @@ use godwit_api::view::{
     ContainerState, ContainerTotals, LatLon, Overview, OverviewChanges, OverviewContainer, OverviewEvent,
     OverviewRemoved, OverviewSite, OverviewVehicle, SiteCondition,
 };
+use godwit_daemon_core::snapshot::{Peer, Snapshot};
+use godwit_daemon_core::states::StateTable;
 use godwit_ledger::block::Height;
 use godwit_options::clock::now;
 use godwit_protocol::cluster::ClusterNode;
@@ -20,8 +22,6 @@ use godwit_protocol::{Bytes, ClientId, ContainerId, MilliCpu, PerMille, SiteId, 
 use tokio::sync::mpsc;
 
 use super::{Reads, WATCHERS_MAX};
-use crate::snapshot::{Peer, Snapshot};
-use crate::states::StateTable;
 
 /// Minimum interval between two events of an overview stream. Changes within it are coalesced.
 const COALESCE: Duration = Duration::from_millis(250);
@@ -67,7 +67,7 @@ pub(super) struct Watcher {
 /// The part of an overview that takes a pass over all containers. It is kept until one of its inputs changes.
 struct Census {
     height: Height,
-    standing: Arc<crate::loop_core::Standing>,
+    standing: Arc<godwit_daemon_core::loop_core::Standing>,
     states: Arc<StateTable>,
     heard: BTreeSet<SiteId>,
     containers: Vec<OverviewContainer>,

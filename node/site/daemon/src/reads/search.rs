@@ -7,6 +7,7 @@ use std::ops::RangeInclusive;
 use godwit_api::caller::Caller;
 use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::view::{FoundRecord, RecordPage, RecordQuery};
+use godwit_daemon_core::history::describe::summary;
 use godwit_ledger::block::{Committed, Height};
 use godwit_ledger::record::{SignedRecord, record_id};
 use godwit_ledger::store::StoreError;
@@ -15,7 +16,6 @@ use godwit_protocol::record::client::{ClientChange, ClientRecord};
 use godwit_protocol::{ContainerId, Message, OfferId, RecordId};
 
 use super::ledger::{Stored, failed};
-use crate::history::describe::summary;
 
 /// Maximum and default number of records on one page of results.
 const PAGE_MAX: u16 = 200;

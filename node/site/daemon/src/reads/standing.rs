@@ -4,8 +4,7 @@ use std::path::Path;
 
 use godwit_api::view::Problem;
 use godwit_config::storage::layout::LEFT;
-
-use crate::snapshot::Snapshot;
+use godwit_daemon_core::snapshot::Snapshot;
 
 const REJOIN: &str = "run `godwit invite` at a site of the mesh, and `godwit join` here";
 

@@ -7,6 +7,11 @@ use godwit_api::error::Kind;
 use godwit_api::query::Audience;
 use godwit_api::view::{EndCause, FoundRecord, OfferState, OverviewEvent, RecordQuery, SiteCondition};
 use godwit_containers::Range;
+use godwit_daemon_core::history::History;
+use godwit_daemon_core::snapshot::{Peer, Resources, Snapshot};
+use godwit_daemon_core::states::States;
+use godwit_daemon_core::states::ending::Ending;
+use godwit_daemon_core::states::report::{Condition, Entry, Report};
 use godwit_ledger::block::Height;
 use godwit_ledger::genesis::VersionedGenesis;
 use godwit_ledger::replica::Commit;
@@ -28,11 +33,6 @@ use super::endings::Announcer;
 use super::ledger::Stored;
 use super::overview::Watcher;
 use super::usage::hosts;
-use crate::history::History;
-use crate::snapshot::{Peer, Resources, Snapshot};
-use crate::states::States;
-use crate::states::ending::Ending;
-use crate::states::report::{Condition, Entry, Report};
 
 /// Site 0 of a mesh in which container 1 has moved to site 1. Containers 2 and 3 belong to the tenants `acme` and `zenith`.
 struct Fixture {

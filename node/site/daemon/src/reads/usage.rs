@@ -11,6 +11,8 @@ use godwit_api::caller::Caller;
 use godwit_api::error::ApiProblem;
 use godwit_api::operation::{Operation, Target};
 use godwit_api::view::{OfferState, UsagePoint, UsageSeries};
+use godwit_daemon_core::problem::unknown;
+use godwit_daemon_core::snapshot::Snapshot;
 use godwit_options::clock::now;
 use godwit_os::deadline::scaled;
 use godwit_protocol::{Bytes, ContainerId, MilliCpu, Millis, SiteId, Time};
@@ -18,8 +20,6 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::Reads;
-use crate::problem::unknown;
-use crate::snapshot::Snapshot;
 
 /// The time that one point of a series covers, and the number of points in an hour.
 const STEP: Millis = Millis(10_000);

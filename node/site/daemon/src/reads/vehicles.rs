@@ -11,6 +11,9 @@ use godwit_api::error::ApiProblem;
 use godwit_api::operation::{Operation, Target};
 use godwit_api::resolve::{Candidate, one};
 use godwit_api::view::{LatLon, VehicleContainer, VehiclePage, VehicleSignal, VehicleView};
+use godwit_daemon_core::loop_core::LoopCore;
+use godwit_daemon_core::snapshot::Snapshot;
+use godwit_daemon_core::states::StateTable;
 use godwit_options::clock::now;
 use godwit_os::deadline::scaled;
 use godwit_protocol::bounded::List;
@@ -21,9 +24,6 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout_at};
 
 use super::Reads;
-use crate::loop_core::LoopCore;
-use crate::snapshot::Snapshot;
-use crate::states::StateTable;
 
 /// The longest wait for other sites, for a whole page.
 const ASK_WAIT: Duration = Duration::from_secs(4);

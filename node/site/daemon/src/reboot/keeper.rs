@@ -13,6 +13,10 @@ use godwit_api::view::{DrainOutcome, DrainReport};
 use godwit_config::storage::json;
 use godwit_config::storage::layout::{BOOT, PROBLEMS_BEFORE_REBOOT, REBOOT_DRAIN};
 use godwit_containers::systemd;
+use godwit_daemon_core::keeper::{Next, Outcome, changes};
+use godwit_daemon_core::lifecycle::jobs::is_job;
+use godwit_daemon_core::loop_core::LoopCore;
+use godwit_daemon_core::problem::unsaved;
 use godwit_ledger::fleet::Condition;
 use godwit_ledger::reboot::{Action, Machine, Stage, duty};
 use godwit_options::clock::now;
@@ -21,10 +25,6 @@ use godwit_protocol::{ContainerId, Hash, Millis, SiteId, Time};
 use tracing::info;
 
 use super::Reboots;
-use crate::keeper::{Next, Outcome, changes};
-use crate::lifecycle::jobs::is_job;
-use crate::loop_core::LoopCore;
-use crate::problem::unsaved;
 use crate::reads::Fault;
 
 /// The interval at which the round's current site observes its machine.

@@ -7,16 +7,16 @@ use std::sync::Arc;
 use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::handles::ReadApi;
 use godwit_api::view::{Reboot, RebootRound};
+use godwit_daemon_core::context::SiteContext;
+use godwit_daemon_core::lifecycle::Lifecycle;
+use godwit_daemon_core::loop_core::LoopHandle;
+use godwit_daemon_core::snapshot::Snapshot;
 use godwit_ledger::reboot::{missing_quorum, pauses_ledger};
 use godwit_protocol::bounded::List;
 use godwit_protocol::record::reboot::{MAX_SITES, MAX_TIMEOUT, RebootChange};
 use godwit_protocol::{Millis, SiteId};
 
-use crate::context::SiteContext;
-use crate::lifecycle::Lifecycle;
-use crate::loop_core::LoopHandle;
 use crate::reads::Reads;
-use crate::snapshot::Snapshot;
 
 /// The default time for each stage. A server's firmware alone can take ten minutes.
 const TIMEOUT: Millis = Millis(1_200_000);

@@ -5,11 +5,10 @@ use std::time::Duration;
 
 use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::tls::Identity;
+use godwit_daemon_core::context::SiteContext;
+use godwit_daemon_core::keeper::{Next, Outcome, Retry};
 use godwit_options::error::chain;
 use tracing::info;
-
-use crate::context::SiteContext;
-use crate::keeper::{Next, Outcome, Retry};
 
 /// The interval at which the files are read. Tools renew them in place, by renaming, or by moving a link, and polling sees all three.
 const POLL: Duration = Duration::from_secs(10);

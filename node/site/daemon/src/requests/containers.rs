@@ -1,5 +1,7 @@
 //! Implements the API's handles for containers and volumes.
 
+use std::sync::Arc;
+
 use axum::body::Body;
 use godwit_api::application::{CopyTarget, StagedBackup};
 use godwit_api::download::Download;
@@ -11,13 +13,12 @@ use godwit_api::view::{
     ChangeFleet, ContainerView, Deploy, DockerContainerView, DockerSwitch, ExecInput, ExecOutput, FileAction,
     FleetChanged, FleetFailure, LogItem, RevisionView, StatsView, VolumeList,
 };
+use godwit_daemon_core::remote::wire::Frame;
 use godwit_protocol::operator::TenantName;
 use godwit_protocol::{ContainerId, FleetId, SiteId};
-use std::sync::Arc;
 use tokio::sync::mpsc::Receiver;
 
 use super::Requests;
-use crate::remote::wire::Frame;
 
 #[deny(clippy::missing_trait_methods)]
 impl ContainerApi for Requests {

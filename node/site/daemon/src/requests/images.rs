@@ -9,10 +9,10 @@ use godwit_api::pending::Pending;
 use godwit_api::query::Upload;
 use godwit_api::view::{ImageList, ImageView, LoadImage, PullImage, StoredImageList};
 use godwit_containers::traits::LifecycleOps;
+use godwit_daemon_core::disk::{Account, GuestDisk};
+use godwit_daemon_core::images::{StoredImages, is_tenants_own};
 
 use super::Requests;
-use crate::disk::{Account, GuestDisk};
-use crate::images::{StoredImages, is_tenants_own};
 
 #[deny(clippy::missing_trait_methods)]
 impl ImageApi for Requests {

@@ -12,11 +12,11 @@ use godwit_api::caller::Caller;
 use godwit_api::error::ApiProblem;
 use godwit_api::pending::Pending;
 use godwit_api::request::{ASKS_MAX, SiteHandle, overloaded};
+use godwit_daemon_core::images::NamedImages;
+use godwit_daemon_core::loop_core::LoopHandle;
 use tokio::sync::Semaphore;
 
 use super::commands::Commands;
-use super::images::NamedImages;
-use super::loop_core::LoopHandle;
 use super::membership::handle::MembershipHandle;
 use super::membership::{Governance, Validator};
 use super::services::handle::ServiceHandle;
@@ -55,13 +55,13 @@ impl Requests {
         self.backlog.admit(command(Arc::clone(&self.commands), Caller::current()))
     }
 
-    /// As [`Self::run`], for a change that the [gate](crate::gate) refuses before it has any effect.
+    /// As [`Self::run`], for a change that the [gate](godwit_daemon_core::gate) refuses before it has any effect.
     fn change<T, F>(&self, command: impl FnOnce(Arc<Commands>, Caller) -> F) -> Pending<T>
     where
         T: Send + 'static,
         F: Future<Output = Result<T, ApiProblem>> + Send + 'static,
     {
-        let passed = crate::gate::check(&self.commands.context.ledger.borrow());
+        let passed = godwit_daemon_core::gate::check(&self.commands.context.ledger.borrow());
         match passed {
             Ok(()) => self.run(command),
             Err(shut) => Pending::ready(Err(shut)),

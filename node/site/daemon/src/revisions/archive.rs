@@ -16,14 +16,14 @@ use godwit_api::operation::{Operation, Target};
 use godwit_config::storage::layout::REVISIONS;
 use godwit_containers::Spec;
 use godwit_containers::containers::UpdateOps;
+use godwit_daemon_core::keeper::{Next, Outcome, changes};
+use godwit_daemon_core::problem::{engine, stopping, unsaved};
 use godwit_ledger::refusal::Refusal;
 use godwit_ledger::state::State;
 use godwit_os::file::WriteOptions;
 use godwit_protocol::{ContainerId, SiteId};
 
 use super::{Revisions, refused, stored};
-use crate::keeper::{Next, Outcome, changes};
-use crate::problem::{engine, stopping, unsaved};
 
 /// The least time between two prunes that blocks cause.
 const PRUNE_EVERY: Duration = Duration::from_secs(60);

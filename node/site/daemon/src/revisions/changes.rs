@@ -5,13 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use godwit_api::error::{ApiProblem, Code, Kind};
 use godwit_api::revision::variable_name;
 use godwit_api::view::Deploy;
+use godwit_daemon_core::spec::LIVE_FIELDS;
 use godwit_ledger::state::State;
 use godwit_options::OnDrain;
 use godwit_protocol::bounded::Text;
 use godwit_protocol::{Address, ContainerId};
 use serde_json::Value;
-
-use crate::spec::LIVE_FIELDS;
 
 /// The prefix of the labels that `godwit apply` sets.
 const COMPOSE_LABELS: &str = "godwit.compose.";

@@ -12,16 +12,16 @@ use godwit_containers::admission::ServiceImage;
 use godwit_containers::containers::UpdateOps;
 use godwit_containers::engine::docker::has_login;
 use godwit_containers::traits::ImageOps;
+use godwit_daemon_core::admission::Way;
+use godwit_daemon_core::context::OwedProof;
+use godwit_daemon_core::disk::GuestDisk;
+use godwit_daemon_core::problem::{engine, unknown};
+use godwit_daemon_core::remote::wire::Frame;
 use godwit_ledger::state::State;
 use godwit_protocol::{ContainerId, Hash, ImageId, SiteId};
 use tokio::sync::mpsc;
 
 use super::{Revisions, stored};
-use crate::admission::Way;
-use crate::context::OwedProof;
-use crate::disk::GuestDisk;
-use crate::problem::{engine, unknown};
-use crate::remote::wire::Frame;
 
 /// The sender of a command, and the nonce and the frames of its stream.
 pub(crate) type Stream<'a> = (SiteId, Hash, &'a mpsc::Sender<Frame>);

@@ -6,6 +6,9 @@ use godwit_api::error::ApiProblem;
 use godwit_api::operation::revision::{ImageChoice, RevisionOrder, TrialOptions};
 use godwit_api::revision::RevisionDraft;
 use godwit_api::view::{Deploy, Revise, Revised};
+use godwit_daemon_core::admission::Way;
+use godwit_daemon_core::problem::unknown;
+use godwit_daemon_core::spec::{Assigned, split};
 use godwit_options::clock::now;
 use godwit_protocol::attributes::Attributes;
 use godwit_protocol::bounded::List;
@@ -16,9 +19,6 @@ use tokio::sync::mpsc;
 
 use super::changes::Changes;
 use super::{Revisions, SIGNATURE_LIFE};
-use crate::admission::Way;
-use crate::problem::unknown;
-use crate::spec::{Assigned, split};
 
 /// A member's next revision, before it is signed.
 pub(crate) struct MemberDraft {

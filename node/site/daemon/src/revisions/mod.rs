@@ -33,6 +33,18 @@ use godwit_api::view::{
 };
 use godwit_containers::Spec;
 use godwit_containers::traits::ImageOps;
+use godwit_daemon_core::admission::{Principal, Way};
+use godwit_daemon_core::backups::Backups;
+use godwit_daemon_core::context::SiteContext;
+use godwit_daemon_core::failover::Protector;
+use godwit_daemon_core::handoff::ImageTransfers;
+use godwit_daemon_core::lifecycle::Lifecycle;
+use godwit_daemon_core::lifecycle::updates::attributes::{self, refused};
+use godwit_daemon_core::loop_core::{Completion, LoopHandle};
+use godwit_daemon_core::problem::{privileged, unknown};
+use godwit_daemon_core::remote::Remote;
+use godwit_daemon_core::spec::{self, Registered};
+use godwit_daemon_core::volumes::Volumes;
 use godwit_ledger::refusal::{Refusal, VolumeObstacle};
 use godwit_ledger::state::{State, StoredRevision};
 use godwit_options::clock::now;
@@ -46,21 +58,7 @@ use godwit_protocol::record::revision::{Revision, RevisionOutcome as Outcome};
 use godwit_protocol::{ContainerId, ImageId, Millis, Signed};
 pub(crate) use owner::Prepared;
 
-use crate::admission::{Principal, Way};
-use crate::backups::Backups;
-use crate::context::SiteContext;
 use crate::deployments::Deployments;
-use crate::failover::Protector;
-use crate::handoff::ImageTransfers;
-use crate::lifecycle::Lifecycle;
-use crate::lifecycle::updates::attributes::{self, refused};
-use crate::loop_core::Completion;
-use crate::loop_core::LoopHandle;
-use crate::problem::privileged;
-use crate::problem::unknown;
-use crate::remote::Remote;
-use crate::spec::{self, Registered};
-use crate::volumes::Volumes;
 
 /// The time within which the owner must begin a signed revision. It has the image by then.
 const SIGNATURE_LIFE: Millis = Millis(300_000);
@@ -350,7 +348,7 @@ impl Revisions {
         for VolumeView { name, site, site_name, .. } in list.volumes.iter().chain(&list.unreachable).filter(is_away) {
             if !list.foreign.contains(site) {
                 let obstacle = VolumeObstacle::KeptAt(*site);
-                return Err(crate::volume_names::refused(state, &known.owner, name, obstacle));
+                return Err(godwit_daemon_core::volume_names::refused(state, &known.owner, name, obstacle));
             }
             notes.push(format!(
                 "the data of an earlier volume is not mounted; {site_name} keeps it for `godwit volume export {name}`"
@@ -375,7 +373,7 @@ impl Revisions {
         let list = Arc::clone(&self.volumes).list(draft.deploy.tenant.clone(), caller.clone()).await?;
         let is_there = |name: &String| list.volumes.iter().any(|one| one.name == *name && Some(one.site) == owner);
         let earlier = state.revisions(&draft.container).into_iter().filter(|its| its.outcome == Outcome::Kept);
-        let mut dropped = earlier.flat_map(|its| crate::volume_names::of(&its.attributes));
+        let mut dropped = earlier.flat_map(|its| godwit_daemon_core::volume_names::of(&its.attributes));
         let unfound = dropped.find(|name| is_new(name) && list.named(name).next().is_none());
         if let Some(name) = unfound.filter(|_| !list.complete && !list.silent.is_empty()) {
             let error =

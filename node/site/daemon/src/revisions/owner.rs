@@ -10,6 +10,16 @@ use godwit_api::operation::unexpected;
 use godwit_api::view::{Deploy, MAX_PORTS, Port, Revised, RevisionOutcome};
 use godwit_containers::traits::{LifecycleOps, StateOps};
 use godwit_containers::{ErrorKind, Spec};
+use godwit_daemon_core::activity::Request;
+use godwit_daemon_core::admission::Way;
+use godwit_daemon_core::lifecycle::held_volumes::lasting_names;
+use godwit_daemon_core::lifecycle::updates::{AdmittedRevision, Failure, attributes};
+use godwit_daemon_core::lifecycle::{Lifecycle, adoption};
+use godwit_daemon_core::loop_core::LoopCore;
+use godwit_daemon_core::problem::{engine, unknown, unwelcome};
+use godwit_daemon_core::remote::wire::Frame;
+use godwit_daemon_core::spec::{Assigned, split};
+use godwit_daemon_core::volume_names;
 use godwit_ledger::refusal::{Refusal, VolumeObstacle};
 use godwit_options::is_unnamed_of;
 use godwit_protocol::bounded::{List, Text};
@@ -21,16 +31,6 @@ use serde::{Deserialize, Serialize};
 use super::changes::{Changes, check_fixed};
 use super::image::Stream;
 use super::{Revisions, check_revisable, refused};
-use crate::activity::Request;
-use crate::admission::Way;
-use crate::lifecycle::held_volumes::lasting_names;
-use crate::lifecycle::updates::{AdmittedRevision, Failure, attributes};
-use crate::lifecycle::{Lifecycle, adoption};
-use crate::loop_core::LoopCore;
-use crate::problem::{engine, unknown, unwelcome};
-use crate::remote::wire::Frame;
-use crate::spec::{Assigned, split};
-use crate::volume_names;
 
 /// The owner's answer to an order without a signature.
 #[derive(Serialize, Deserialize)]
@@ -86,7 +86,9 @@ impl Revisions {
         let present = self.deployment_of(&state, &container, order.base, old.clone())?;
         check_fixed(&state, &container, &present, &order.deploy)?;
         let baseline = order.deploy.options.host.baseline.filter(|new| Some(*new) != present.options.host.baseline);
-        self.event_loop.core(move |core| crate::lifecycle::admission::check_baseline(core, baseline)).await??;
+        self.event_loop
+            .core(move |core| godwit_daemon_core::lifecycle::admission::check_baseline(core, baseline))
+            .await??;
         let admission = self.context.admission_at(&state);
         admission.check_new(&way, &order.deploy)?;
         let deploy = self.fit_revision(&present, order.deploy.clone()).await?;

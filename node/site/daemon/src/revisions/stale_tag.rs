@@ -15,12 +15,12 @@ use godwit_api::operation::{Operation, Target};
 use godwit_api::revision::{ImageWish, RevisionDraft};
 use godwit_containers::containers::UpdateOps;
 use godwit_containers::image::book::Arrival;
+use godwit_daemon_core::problem::engine;
 use godwit_ledger::state::State;
 use godwit_protocol::{ContainerId, ImageId, SiteId, Time};
 use time::{Date, Month};
 
 use super::{Revisions, stored};
-use crate::problem::engine;
 
 /// The owners of the containers that run an image, and the homes of the fleets that do.
 fn sites_with(state: &State, image: ImageId) -> BTreeSet<SiteId> {

@@ -13,6 +13,11 @@ use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::operation::revision::TrialOptions;
 use godwit_api::view::{ConstraintsView, Deploy, Revised};
 use godwit_containers::traits::StateOps;
+use godwit_daemon_core::activity::{Activity, Request};
+use godwit_daemon_core::admission::Way;
+use godwit_daemon_core::lifecycle::updates::attributes::SubstituteFor;
+use godwit_daemon_core::lifecycle::{Lifecycle, Origin};
+use godwit_daemon_core::loop_core::Completion;
 use godwit_ledger::pending::with_suffix;
 use godwit_ledger::state::State;
 use godwit_protocol::attributes::Attributes;
@@ -22,11 +27,6 @@ use tokio_util::sync::CancellationToken;
 
 use super::Revisions;
 use super::owner::rolled_back;
-use crate::activity::{Activity, Request};
-use crate::admission::Way;
-use crate::lifecycle::updates::attributes::SubstituteFor;
-use crate::lifecycle::{Lifecycle, Origin};
-use crate::loop_core::Completion;
 
 /// The time within which the owner must begin the signed revision: after the substitute's trial and a grace period.
 pub(super) const SIGNATURE_LIFE: Millis = Millis(2 * 3_600_000);

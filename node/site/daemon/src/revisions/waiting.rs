@@ -14,6 +14,12 @@ use godwit_api::operation::revision::{ImageChoice, RevisionOrder};
 use godwit_api::operation::{Operation, Target, unexpected};
 use godwit_api::view::{JobView, Revised, RevisionOutcome};
 use godwit_containers::traits::StateOps;
+use godwit_daemon_core::activity::Request;
+use godwit_daemon_core::admission::{ADMIN_MARK, Principal, Way};
+use godwit_daemon_core::keeper::{Backoffs, Next, Outcome, Retry, Tasks, changes};
+use godwit_daemon_core::lifecycle::jobs::is_job;
+use godwit_daemon_core::problem::{unknown, unsaved};
+use godwit_daemon_core::waiting_revisions::{OrderingUser, WaitingRevision};
 use godwit_ledger::refusal::Refusal;
 use godwit_ledger::state::State;
 use godwit_options::clock::now;
@@ -23,12 +29,6 @@ use godwit_protocol::{ContainerId, Hash, Millis, Signed};
 use tokio::sync::mpsc;
 
 use super::{Revisions, refused};
-use crate::activity::Request;
-use crate::admission::{ADMIN_MARK, Principal, Way};
-use crate::keeper::{Backoffs, Next, Outcome, Retry, Tasks, changes};
-use crate::lifecycle::jobs::is_job;
-use crate::problem::{unknown, unsaved};
-use crate::waiting_revisions::{OrderingUser, WaitingRevision};
 
 /// The life of the signature on a revision that may wait for a run. A failed one is reported for as long again.
 pub(super) const SIGNATURE_LIFE: Millis = Millis(7 * 86_400_000);

@@ -4,6 +4,8 @@ use godwit_api::caller::Caller;
 use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::operation::{Intent, Operation, Serve, Target};
 use godwit_api::view::{Assign, AssignmentCase, AssignmentView};
+use godwit_daemon_core::problem::unknown_profile;
+use godwit_daemon_core::snapshot::Snapshot;
 use godwit_net::Endpoint;
 use godwit_protocol::device::SiteDevices;
 use godwit_protocol::operator::Home;
@@ -15,8 +17,6 @@ use godwit_protocol::{Address, ContainerId, Millis, SiteId};
 use super::Services;
 use super::candidates::{Instances, Wanted};
 use super::hosting::Served;
-use crate::problem::unknown_profile;
-use crate::snapshot::Snapshot;
 
 /// Maximum number of attempts to place one request at a site.
 const ATTEMPTS_MAX: usize = 8;

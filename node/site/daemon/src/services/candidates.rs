@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 
 use godwit_api::error::{ApiProblem, Kind};
+use godwit_daemon_core::problem::unknown_profile;
+use godwit_daemon_core::snapshot::Resources;
 use godwit_ledger::state::State;
 use godwit_protocol::constraints::Constraints;
 use godwit_protocol::device::{Device, DeviceNeeds, Portion};
@@ -11,9 +13,6 @@ use godwit_protocol::policy::deadline::{Candidate, Request, Running};
 use godwit_protocol::policy::facts::{SiteClass, SiteTraits};
 use godwit_protocol::profile::{Instance, MAX_DEADLINE, NamedProfile, ProfileName, Service, Urgency};
 use godwit_protocol::{Millis, ProfileId, SiteId};
-
-use crate::problem::unknown_profile;
-use crate::snapshot::Resources;
 
 /// A checked request for a service.
 pub(super) struct Wanted {

@@ -11,6 +11,12 @@ use godwit_api::view::Deploy;
 use godwit_containers::admission::ServiceImage;
 use godwit_containers::engine::docker::has_login;
 use godwit_containers::traits::StateOps;
+use godwit_daemon_core::activity::Request;
+use godwit_daemon_core::admission::Way;
+use godwit_daemon_core::keeper::{Next, Outcome, changes};
+use godwit_daemon_core::lifecycle::Origin;
+use godwit_daemon_core::problem::{unknown, unmeasured};
+use godwit_daemon_core::snapshot::Resources;
 use godwit_ledger::state::State;
 use godwit_options::clock::now;
 use godwit_os::deadline::scaled;
@@ -28,12 +34,6 @@ use tracing::{debug, info};
 
 use super::Services;
 use super::candidates::{Instances, Wanted};
-use crate::activity::Request;
-use crate::admission::Way;
-use crate::keeper::{Next, Outcome, changes};
-use crate::lifecycle::Origin;
-use crate::problem::{unknown, unmeasured};
-use crate::snapshot::Resources;
 
 /// Timeouts for a new container to listen on its port, and for a displaced container to migrate away.
 const READY_WAIT: Duration = Duration::from_secs(120);
@@ -293,7 +293,7 @@ impl Services {
     pub(super) fn remove_idle(self: Arc<Self>) {
         let keeper = self.context.keepers.define("services", "remove the idle containers of services");
         keeper
-            .not_while(&self.context.ledger, crate::gate::is_shut)
+            .not_while(&self.context.ledger, godwit_daemon_core::gate::is_shut)
             .woken_by(changes(&self.context.ledger))
             .paced(IDLE_CHECK)
             .spawn(self, |this| Box::pin(this.check_idleness()));

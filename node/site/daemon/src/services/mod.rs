@@ -17,14 +17,13 @@ mod profiles;
 use std::sync::Arc;
 
 use anyhow::Context;
+use godwit_daemon_core::context::SiteContext;
+use godwit_daemon_core::lifecycle::Lifecycle;
+use godwit_daemon_core::loop_core::LoopHandle;
+use godwit_daemon_core::remote::Remote;
+use godwit_daemon_core::snapshot::Snapshots;
 use parking_lot::Mutex;
 use tokio::net::TcpListener;
-
-use super::context::SiteContext;
-use super::lifecycle::Lifecycle;
-use super::loop_core::LoopHandle;
-use super::remote::Remote;
-use super::snapshot::Snapshots;
 
 /// Shared state for assigning service requests to sites, and for hosting service containers at this site.
 pub(super) struct Services {

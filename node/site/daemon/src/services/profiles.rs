@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::view::{AddProfile, ProfileView, ServiceView};
+use godwit_daemon_core::constraints;
+use godwit_daemon_core::problem::unknown_profile;
 use godwit_protocol::attributes::Attributes;
 use godwit_protocol::constraints::Constraints;
 use godwit_protocol::device::Portion;
@@ -13,8 +15,6 @@ use godwit_protocol::record::profile::{ProfileChange, ProfileRecord};
 use godwit_protocol::{Message, ProfileId};
 
 use super::Services;
-use crate::constraints;
-use crate::problem::unknown_profile;
 
 impl Services {
     pub(super) async fn profiles(&self) -> Result<Vec<ProfileView>, ApiProblem> {

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use godwit_api::evidence::hashed_name;
 use godwit_api::view::Move;
-use godwit_daemon::{History, summary};
+use godwit_daemon_core::history::History;
+use godwit_daemon_core::history::describe::summary;
 use godwit_ledger::block::Block;
 use godwit_ledger::custody::CustodyTracker;
 use godwit_ledger::genesis::Genesis;

@@ -6,7 +6,8 @@ use std::ops::RangeInclusive;
 
 use godwit_api::csv::defuse;
 use godwit_api::view::ActorView;
-use godwit_daemon::{History, summary};
+use godwit_daemon_core::history::History;
+use godwit_daemon_core::history::describe::summary;
 use godwit_ledger::block::{Committed, Header};
 use godwit_ledger::record::record_id;
 use godwit_ledger::recover::{Accepted, Break, recovery_in};

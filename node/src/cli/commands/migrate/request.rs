@@ -5,7 +5,7 @@ use std::time::Duration;
 use godwit_api::error::Kind;
 use godwit_api::resolve::{Candidate, one};
 use godwit_api::view::{ContainerView, Migrate, OfferState, OfferView, Offered, SiteView};
-use godwit_daemon::say;
+use godwit_daemon_core::history::describe::say;
 use godwit_project::client::ApiClient;
 use godwit_project::terminal::error::ApiError;
 use godwit_project::terminal::output::Out;

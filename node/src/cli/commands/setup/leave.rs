@@ -10,7 +10,7 @@ use godwit_api::view::{
 use godwit_config::storage::layout::DRAINED;
 use godwit_config::storage::operator;
 use godwit_config::{Config, DEFAULT_FILE};
-use godwit_daemon::stop_signals::StopSignals;
+use godwit_daemon_core::stop_signals::StopSignals;
 use godwit_project::client::ApiClient;
 use godwit_project::terminal::error::CliError;
 use godwit_project::terminal::input;

@@ -9,6 +9,7 @@ use futures::future::join_all;
 use godwit_api::operation::{Operation, Target, VolumeScope};
 use godwit_api::resolve::{Candidate, one};
 use godwit_api::{ApiProblem, Kind};
+use godwit_daemon_core::lifecycle::left_volumes::LeftVolumes;
 use godwit_kube::claims::ClaimVolume;
 use godwit_ledger::state::{State, VolumeOrigin};
 use godwit_options::is_claim_volume;
@@ -16,7 +17,6 @@ use godwit_protocol::cluster::PodHome;
 use godwit_protocol::{ContainerId, SiteId};
 
 use crate::kubernetes::Controller;
-use crate::lifecycle::left_volumes::LeftVolumes;
 
 /// The time that a site gets to list its volumes.
 const LISTING: Duration = Duration::from_secs(5);

@@ -10,6 +10,7 @@ use godwit_api::operation::unexpected;
 use godwit_api::view::{Base64, ExecInput, ExecOutput, FileAction};
 use godwit_api::{ApiProblem, Kind};
 use godwit_copy::archive::WHOLE_CLAIM;
+use godwit_daemon_core::remote::QUEUE_MAX;
 use godwit_kube::MobilePod;
 use godwit_options::volume::CONTENT;
 use godwit_os::deadline::scaled;
@@ -18,7 +19,6 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use crate::kubernetes::{ANSWER, Controller};
-use crate::remote::QUEUE_MAX;
 
 /// A fetch fails if its source sends nothing for this long.
 const STALLED: Duration = Duration::from_secs(60);

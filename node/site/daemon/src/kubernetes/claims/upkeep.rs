@@ -6,12 +6,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use godwit_api::Kind;
+use godwit_daemon_core::keeper::{Outcome, Retry, notifications};
 use godwit_kube::claims::ClaimVolume;
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
 use super::locate::CopyUser;
-use crate::keeper::{Outcome, Retry, notifications};
 use crate::kubernetes::{ANSWER, Controller, Failure, PACE, repeat_after};
 
 /// The time between two rounds while nothing changes.
