@@ -119,8 +119,7 @@ impl Host {
     /// Sends this site's capacity to its neighbours, or gossips it in a small mesh.
     pub(super) fn spread_capacity(&mut self, capacity: Capacity) -> Result<(), Fatal> {
         let capacity = Signed::sign(&self.context.net.mesh(), &self.context.key, self.completed(capacity))?;
-        let mut news = News::default();
-        news.capacity = Some(capacity.clone().into_signed());
+        let news = News { capacity: Some(capacity.clone().into_signed()), ..News::default() };
         self.neighbours.last.capacity.clone_from(&news.capacity);
         match self.neighbours.machine.audience(now()) {
             Some(audience) => audience.into_iter().for_each(|site| self.send_news(site, news.clone())),
@@ -133,8 +132,7 @@ impl Host {
     pub(super) fn spread_announcement(&mut self, announcement: Announcement) -> Result<(), Fatal> {
         let announcement = self.sign_announcement(announcement)?;
         self.access.gateway.announce(announcement.clone());
-        let mut news = News::default();
-        news.announcement = Some(announcement.clone().into_signed());
+        let news = News { announcement: Some(announcement.clone().into_signed()), ..News::default() };
         self.neighbours.last.announcement.clone_from(&news.announcement);
         match self.neighbours.machine.audience(now()) {
             Some(audience) => audience.into_iter().for_each(|site| self.send_news(site, news.clone())),

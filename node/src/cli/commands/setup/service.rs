@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use godwit_config::storage::layout::{DETACHED_LOG, DETACHED_PID};
 use godwit_config::{Config, DEFAULT_FILE};
-use godwit_os::deadline::{output_of, scaled};
+use godwit_os::deadline::program::output_of;
+use godwit_os::deadline::scaled;
 use godwit_project::terminal::error::CliError;
 use godwit_project::terminal::output::Out;
 use nix::sys::signal::{Signal, kill};
