@@ -69,10 +69,8 @@ pub struct Partner {
 
 impl From<Partner> for HostingChange {
     fn from(partner: Partner) -> Self {
-        let mut change = Self::default();
-        change.operator = partner.operator;
-        change.with_memory = (partner.with_memory || partner.only_files).then_some(partner.with_memory);
-        change
+        let with_memory = (partner.with_memory || partner.only_files).then_some(partner.with_memory);
+        Self { operator: partner.operator, with_memory, ..Self::default() }
     }
 }
 
