@@ -275,3 +275,52 @@ pub fn has_clients(address: Address) -> std::io::Result<bool> {
     })?;
     Ok(found)
 }
+
+#[cfg(test)]
+mod tests {
+    use std::net::UdpSocket;
+    use std::time::Duration;
+
+    use super::*;
+    use crate::BRIDGE;
+    use crate::testing::{RANGE, become_site, ip, neighbour, runtime};
+
+    /// A client, a site, and a container on the site's bridge. As root: in network namespaces of their own.
+    #[test]
+    fn an_entry_port_shows_the_client_to_its_container_and_ends_its_flows_when_it_closes() {
+        std::thread::spawn(|| {
+            become_site();
+            let (_client, client) = neighbour("c0", "192.0.2.2/24", "192.0.2.1");
+            ip("addr add 192.0.2.1/24 dev c0");
+            let (_container, container) = neighbour("k0", "10.50.0.2/16", "10.50.0.1");
+            ip(&format!("link set k0 master {BRIDGE}"));
+            let source = Ipv4Addr::new(192, 0, 2, 1);
+            let install = |ports| {
+                let rules = EntryRules { ports, pools: HashMap::new(), source, hosts: BTreeSet::new() };
+                runtime().block_on(rules.install(RANGE)).unwrap();
+            };
+            let entry = EntryPort {
+                container: ContainerId([1; 16]),
+                address: Address(Ipv4Addr::new(10, 50, 0, 2)),
+                port: Port { site: 8080, container: 7777, protocol: Protocol::Udp },
+            };
+            install(vec![entry]);
+            // A connected socket hears only the port that it has dialled.
+            client.connect((source, 8080)).unwrap();
+            client.send(&[1]).unwrap();
+            let (_, seen) = container.recv_from(&mut [0]).expect("the request arrives");
+            assert_eq!(seen, client.local_addr().unwrap());
+            container.send_to(&[2], seen).unwrap();
+            client.recv(&mut [0]).expect("the answer arrives");
+
+            install(Vec::new());
+            forget_stale_flows(&[], &[entry]).unwrap();
+            let host = UdpSocket::bind((source, 8080)).unwrap();
+            host.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
+            client.send(&[3]).unwrap();
+            host.recv(&mut [0]).expect("the port is the host's again");
+        })
+        .join()
+        .unwrap();
+    }
+}

@@ -285,10 +285,11 @@ mod tests {
     use godwit_protocol::{Hash, MeshId};
 
     use super::*;
-    use crate::Protocol;
+    use crate::testing::{RANGE, become_site, in_namespace_of, ip, neighbour, runtime};
     use crate::zone::Network;
+    use crate::{Protocol, sysctl};
 
-    /// As root, in a network namespace of its own. `tests/lab/operators/` sends packets through the rules.
+    /// As root, in a network namespace of its own.
     #[test]
     fn the_kernel_takes_the_rules_with_and_without_ports_and_none_stay_without_containers() {
         let range = Range::of(&MeshId([7; 32]), Ipv4Addr::new(10, 77, 0, 0), 16);
@@ -338,5 +339,42 @@ mod tests {
             address_rules(range, &tenancy).len() + port_rules(range, &tenancy, &ports).len()
         };
         assert!(size(200) < 5 * size(50), "{} and {} bytes", size(50), size(200));
+    }
+
+    /// Three containers on a site's bridge. As root: in network namespaces of their own.
+    #[test]
+    fn a_container_hears_its_own_tenant_and_no_other() {
+        std::thread::spawn(|| {
+            become_site();
+            for device in ["all", BRIDGE] {
+                sysctl::set(&format!("net/ipv4/conf/{device}/send_redirects"), "0").unwrap();
+            }
+            let address = |n: u8| Ipv4Addr::new(10, 50, 0, n);
+            let [(_server, server), (_friend, friend), (_stranger, stranger)] = [2, 3, 4].map(|n| {
+                let (namespace, socket) = neighbour(&format!("k{n}"), &format!("{}/16", address(n)), "10.50.0.1");
+                ip(&format!("link set k{n} master {BRIDGE}"));
+                in_namespace_of(&namespace, &format!("link set eth0 address {}", mac(Address(address(n)))));
+                // A site routes the packets between its containers.
+                in_namespace_of(&namespace, &format!("route add {} via 10.50.0.1", address(2)));
+                (namespace, socket)
+            });
+            let first_heard = || {
+                for sender in [&stranger, &friend] {
+                    sender.send_to(&[1], (address(2), 7777)).unwrap();
+                }
+                server.recv_from(&mut [0]).expect("a datagram arrives").1
+            };
+            let heard = BTreeSet::from([first_heard(), server.recv_from(&mut [0]).expect("both arrive").1]);
+            assert_eq!(heard.len(), 2);
+
+            let zones = [(2, 1), (3, 1), (4, 2)].map(|(n, tenant)| (address(n), Zone::Tenant(Hash([tenant; 32]))));
+            let ports: Ports = [2, 3, 4].map(|n| (format!("k{n}"), address(n))).into();
+            let mut isolation = Isolation::new(RANGE);
+            isolation.set(Tenancy { zones: zones.into(), ..Tenancy::default() });
+            runtime().block_on(isolation.apply(&ports)).unwrap();
+            assert_eq!([first_heard(), first_heard()], [friend.local_addr().unwrap(); 2]);
+        })
+        .join()
+        .unwrap();
     }
 }

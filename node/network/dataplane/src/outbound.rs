@@ -211,8 +211,81 @@ fn icmp_field(kind: u16, value: &[u8]) -> ProtoTuple {
 
 #[cfg(test)]
 mod tests {
+    use std::net::{SocketAddr, UdpSocket};
+
+    use godwit_protocol::Address;
+
     use super::*;
-    use crate::testing::RANGE;
+    use crate::iptables::masquerade;
+    use crate::testing::{Namespace, RANGE, become_site, inside, ip, join, neighbour, runtime};
+    use crate::tunnel::Tunnel;
+    use crate::{BRIDGE, NextHop, Routes};
+
+    const CONTAINER: Ipv4Addr = Ipv4Addr::new(10, 50, 0, 2);
+
+    /// The container on this thread's bridge, with a socket for the peer outside.
+    fn container() -> (Namespace, UdpSocket) {
+        let (namespace, _) = neighbour("k0", "10.50.0.2/16", "10.50.0.1");
+        ip(&format!("link set k0 master {BRIDGE}"));
+        let socket = inside(&namespace, || UdpSocket::bind((CONTAINER, 40_000)).unwrap()).join().unwrap();
+        socket.connect("192.0.2.2:7777").unwrap();
+        socket.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
+        (namespace, socket)
+    }
+
+    /// Two sites that only the tunnel connects, and a peer at the first. As root: in network namespaces of their own.
+    #[test]
+    fn a_flow_to_the_outside_keeps_its_first_sites_address_after_a_move() {
+        std::thread::spawn(|| {
+            let ((first, from_first), (second, from_second)) = (Tunnel::new(), Tunnel::new());
+            become_site();
+            let (_outside, peer) = neighbour("c0", "192.0.2.2/24", "192.0.2.1");
+            ip("addr add 192.0.2.1/24 dev c0");
+            let (_before, socket) = container();
+            let exchange = |socket: &UdpSocket| -> SocketAddr {
+                socket.send(&[1]).unwrap();
+                let (_, seen) = peer.recv_from(&mut [0]).expect("the request arrives");
+                peer.send_to(&[2], seen).unwrap();
+                socket.recv(&mut [0]).expect("the answer arrives");
+                seen
+            };
+            runtime().block_on(async {
+                let routes = Routes::open(RANGE).unwrap().with_tunnel(&first).await;
+                tokio::spawn(join(from_second, first.clone()));
+                masquerade(RANGE).await.unwrap();
+                let seen = exchange(&socket);
+                assert_eq!(seen.ip(), IpAddr::from([192, 0, 2, 1]));
+
+                let leases = of(CONTAINER).unwrap();
+                assert_eq!(leases.len(), 1, "{leases:?}");
+                ip("link del k0");
+                routes.set(Address(CONTAINER), NextHop::Tunnel).await.unwrap();
+                let ((tell, told), (_stop, stopped)) = (std::sync::mpsc::channel(), std::sync::mpsc::channel::<()>());
+                std::thread::spawn(move || {
+                    become_site();
+                    let (_after, socket) = container();
+                    runtime().block_on(async {
+                        let _routes = Routes::open(RANGE).unwrap().with_tunnel(&second).await;
+                        tokio::spawn(join(from_first, second));
+                        masquerade(RANGE).await.unwrap();
+                        adopt(RANGE, CONTAINER, &leases).unwrap();
+                        tell.send(socket).unwrap();
+                        // Ends when the sender does.
+                        let _ = stopped.recv();
+                    });
+                });
+                let moved = told.recv().expect("the second site starts");
+                assert_eq!([exchange(&moved), exchange(&moved)], [seen; 2]);
+                assert_eq!(
+                    masqueraded().unwrap().len(),
+                    1,
+                    "the first site has the translation, and so renews the lease"
+                );
+            });
+        })
+        .join()
+        .unwrap();
+    }
 
     /// As root: in a network namespace of its own.
     #[test]

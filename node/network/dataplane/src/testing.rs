@@ -1,11 +1,13 @@
 //! Helpers for network tests, which run in network namespaces of their own and need root.
 
 use std::fs::File;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::process::Command;
 use std::sync::mpsc;
 use std::thread;
+use std::time::Duration;
 
+use super::tunnel::Tunnel;
 use super::{BRIDGE, Range, ipv6, sysctl};
 
 pub const RANGE: Range =
@@ -94,5 +96,35 @@ pub fn connect(client: &Namespace, container: &Namespace) {
     }
     for (name, value) in [("ip_forward", "1"), ("conf/all/rp_filter", "0"), ("conf/c0/rp_filter", "0")] {
         sysctl::set(&format!("net/ipv4/{name}"), value).expect("it is this namespace's own");
+    }
+}
+
+/// Somebody with a veth pair to this thread's network namespace, or on its bridge, whose gateway is `gateway`.
+pub fn neighbour(cable: &str, address: &str, gateway: &str) -> (Namespace, UdpSocket) {
+    let (namespace, sockets, binds) = Namespace::with_socket();
+    ip(&format!("link add {cable} type veth peer name eth0 netns {}", namespace.thread));
+    ip(&format!("link set {cable} up"));
+    in_namespace_of(&namespace, "link set eth0 up");
+    // Over IPv6 an address is looked into for a second before it may be used.
+    let (family, at_once) = if address.contains(':') { ("-6", "nodad") } else { ("-4", "") };
+    in_namespace_of(&namespace, &format!("{family} addr add {address} dev eth0 {at_once}"));
+    in_namespace_of(&namespace, &format!("{family} route add default via {gateway}"));
+    let own: IpAddr = address.split('/').next().and_then(|own| own.parse().ok()).expect("an address");
+    binds.send(SocketAddr::from((own, 7777))).expect("it listens");
+    let socket = sockets.recv().expect("bound");
+    socket.set_read_timeout(Some(Duration::from_secs(10))).expect("set");
+    (namespace, socket)
+}
+
+/// A runtime whose tasks go on while this thread waits for a socket.
+pub fn runtime() -> tokio::runtime::Runtime {
+    tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("a runtime")
+}
+
+/// Puts into a tunnel what comes out of another.
+pub async fn join(mut leaving: tokio::sync::mpsc::Receiver<Vec<u8>>, tunnel: Tunnel) {
+    let mut entrance = tunnel.entrance();
+    while let Some(packet) = leaving.recv().await {
+        entrance.arrive([&packet[..]]).await;
     }
 }

@@ -190,43 +190,13 @@ mod tests {
     use tokio::sync::oneshot;
 
     use super::*;
-    use crate::testing::{Namespace, RANGE, become_site, in_namespace_of, ip};
+    use crate::testing::{RANGE, become_site, ip, join, neighbour, runtime};
     use crate::{BRIDGE, NextHop, Routes, nft};
     use crate::{Port, Protocol};
 
     /// At the other site, and at this one.
     const CONTAINER: Address = Address(Ipv4Addr::new(10, 50, 0, 2));
     const NEIGHBOUR: Address = Address(Ipv4Addr::new(10, 50, 0, 3));
-
-    /// Somebody with a veth pair to this thread's network namespace, or on its bridge, whose gateway is `gateway`.
-    fn neighbour(cable: &str, address: &str, gateway: &str) -> (Namespace, UdpSocket) {
-        let (namespace, sockets, binds) = Namespace::with_socket();
-        ip(&format!("link add {cable} type veth peer name eth0 netns {}", namespace.thread));
-        ip(&format!("link set {cable} up"));
-        in_namespace_of(&namespace, "link set eth0 up");
-        // Over IPv6 an address is looked into for a second before it may be used.
-        let (family, at_once) = if address.contains(':') { ("-6", "nodad") } else { ("-4", "") };
-        in_namespace_of(&namespace, &format!("{family} addr add {address} dev eth0 {at_once}"));
-        in_namespace_of(&namespace, &format!("{family} route add default via {gateway}"));
-        let own: IpAddr = address.split('/').next().and_then(|own| own.parse().ok()).expect("an address");
-        binds.send(SocketAddr::from((own, 7777))).expect("it listens");
-        let socket = sockets.recv().expect("bound");
-        socket.set_read_timeout(Some(Duration::from_secs(10))).expect("set");
-        (namespace, socket)
-    }
-
-    /// One whose tasks go on while this thread waits for a socket.
-    fn runtime() -> tokio::runtime::Runtime {
-        tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("a runtime")
-    }
-
-    /// Puts into a tunnel what comes out of another.
-    async fn join(mut leaving: mpsc::Receiver<Vec<u8>>, tunnel: Tunnel) {
-        let mut entrance = tunnel.entrance();
-        while let Some(packet) = leaving.recv().await {
-            entrance.arrive([&packet[..]]).await;
-        }
-    }
 
     /// The other site, until it is told to stop: its container's socket.
     fn far_site(
