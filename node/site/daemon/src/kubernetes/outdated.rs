@@ -53,16 +53,25 @@ impl Controller {
         pods.retain(|pod| pod.was_deployed() && !pod.has_ended());
         let problems = &self.context.outdated_pods;
         problems.lock().retain(|(uid, _), _| pods.iter().any(|pod| pod.uid() == uid));
+        // A check that fails holds up no other. The first error is the round's.
+        let mut done = Ok(());
         for pod in pods {
-            let object = self.cluster.mobile_pod(pod.namespace(), &short_name(pod.name())).await?;
-            let Some(object) = object.filter(|object| pod.owns(object)) else { continue };
-            let values = self.check_values(&pod, &object).await?;
-            self.announce(&pod, OLD_VALUES, values, warned).await?;
-            if let Some(policies) = self.check_policies(&pod, &object).await? {
-                self.announce(&pod, NOT_ENFORCED, policies, warned).await?;
-            }
+            done = done.and(self.check_stand_in(&pod, warned).await);
         }
-        Ok(())
+        done
+    }
+
+    async fn check_stand_in(&self, pod: &StandIn, warned: &mut Warned) -> Result<(), Error> {
+        let object = self.cluster.mobile_pod(pod.namespace(), &short_name(pod.name())).await?;
+        let Some(object) = object.filter(|object| pod.owns(object)) else { return Ok(()) };
+        let values = match self.check_values(pod, &object).await {
+            Ok(finding) => self.announce(pod, OLD_VALUES, finding, warned).await,
+            Err(cause) => Err(cause),
+        };
+        if let Some(finding) = self.check_policies(pod, &object).await? {
+            self.announce(pod, NOT_ENFORCED, finding, warned).await?;
+        }
+        values
     }
 
     async fn check_values(&self, pod: &StandIn, object: &MobilePod) -> Result<Finding, Error> {
