@@ -3,6 +3,7 @@
 use godwit_api::view::Problem;
 use godwit_ledger::pending::renamed_volume;
 use godwit_ledger::replica::Unfollowed;
+use godwit_protocol::record::amendment::MeshChange;
 use godwit_protocol::record::quorum_recovery::LastRecovery;
 use godwit_protocol::{ContainerId, Time};
 
@@ -70,7 +71,11 @@ impl Snapshot {
 
     fn judge_block_time(&self, now: Time) -> Option<Problem> {
         let lead = future_lead(&self.state, now)?;
-        let remedy = "check this machine's clock; if it is right, run `godwit mesh set-time-back`";
+        let remedy = if self.state.rules() < MeshChange::SetTimeBack.since_rules() {
+            "check this machine's clock; if it is right, wait until that time, and then run `godwit upgrade`"
+        } else {
+            "check this machine's clock; if it is right, run `godwit mesh set-time-back`"
+        };
         Some(tell(
             format!("the last block is dated {} s in the future, so records expire before it", lead.0 / 1000),
             remedy,
