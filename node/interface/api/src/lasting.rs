@@ -236,26 +236,68 @@ impl Predecessor {
         let Self { on_site_loss, checkpoint_every_ms, constraints, backup, .. } = self.clone();
         LastingSettings { on_site_loss, checkpoint_every_ms, constraints, backup, ..LastingSettings::default() }
     }
+
+    /// The name that its user has given.
+    fn name(&self) -> &str {
+        self.fleet.as_deref().unwrap_or(&self.container)
+    }
 }
 
 impl VolumeList {
-    /// Gives a new container or fleet those settings that it does not name, from the removed one whose volumes it takes. Returns
+    /// The last containers on the volumes that a deployment takes. One of its own name comes first.
+    fn predecessors_of(&self, next: &Deploy, name: &str) -> Vec<&Predecessor> {
+        let mut found: Vec<&Predecessor> = Vec::new();
+        for volume in next.options.named_volumes.keys() {
+            let users = || self.predecessors.iter().filter(|one| one.volumes.contains(volume));
+            // The members of a group share a volume, and each has its own schedule.
+            let member = users().take_while(|one| one.in_group).find(|one| one.name() == name);
+            if let Some(last) = member.or_else(|| users().next()).filter(|last| !found.contains(last)) {
+                found.push(last);
+            }
+        }
+        // A fleet's volumes, and a service's without a name, follow from its name.
+        let is_mounted = |one: &Predecessor| one.volumes.iter().any(|its| next.options.named_volumes.contains_key(its));
+        let namesake = self.predecessors.iter().find(|one| one.name() == name);
+        if found.iter().all(|one| one.name() != name) {
+            let has_prefix = next.options.volume_prefix.is_some();
+            found.extend(namesake.filter(|one| one.fleet.is_some() || has_prefix && !is_mounted(one)));
+        }
+        found.sort_by_key(|one| one.name() != name);
+        found
+    }
+
+    /// Gives a new container or fleet those settings that it does not name, from the removed ones whose volumes it takes. Returns
     /// the notes for the user.
     pub fn pass_on(&self, next: &mut Deploy) -> Vec<String> {
         let name = next.name.as_ref().map_or_else(|| "the container".to_owned(), ToString::to_string);
-        let is_mounted =
-            |one: &&Predecessor| one.volumes.iter().any(|its| next.options.named_volumes.contains_key(its));
-        // The members of a group share a volume, and each has its own schedule.
-        let namesake = self.predecessors.iter().find(|one| match &one.fleet {
-            Some(fleet) => *fleet == name,
-            None => one.container == name && (next.options.volume_prefix.is_some() || is_mounted(one)),
-        });
-        let none = Predecessor::default();
-        // Without a predecessor, a file's own settings still get their labels.
-        let former = namesake.or_else(|| self.predecessors.iter().find(is_mounted)).unwrap_or(&none);
-        let (mut settings, mut notes) = (former.settings(), Vec::new());
-        if namesake.is_none() || former.fleet.is_some() || !next.on_site_loss.is_wait() {
-            settings.constraints.pin = None;
+        let formers = self.predecessors_of(next, &name);
+        let (mut settings, mut notes) = (LastingSettings::default(), Vec::new());
+        for former in &formers {
+            let mut its = former.settings();
+            if former.container != name || former.fleet.is_some() || !next.on_site_loss.is_wait() {
+                its.constraints.pin = None;
+            }
+            if settings.on_site_loss.is_wait() {
+                (settings.on_site_loss, settings.checkpoint_every_ms) = its.protection();
+            }
+            settings.backup = settings.backup.take().or(its.backup.clone());
+            settings.constraints = settings.constraints.clone().or(its.constraints.clone());
+            if its.constraints.clone().or(settings.constraints.clone()) != settings.constraints {
+                notes.push(format!("{name} does not get all constraints of {}: {}", former.name(), its.constraints));
+            }
+            if let Some(schedule) = its.backup.as_ref().filter(|_| its.backup != settings.backup) {
+                notes.push(schedule_ends(former.name(), schedule, "another container's takes its place"));
+            }
+        }
+        // A site that the user names may be another operator's, and most containers have only their site's default here.
+        if next.constraints.sites.iter().any(|site| site != "any") {
+            settings.constraints.operators.clear();
+        }
+        if next.constraints.operators.is_empty() && !settings.constraints.operators.is_empty() {
+            let operators = settings.constraints.operators.join(",");
+            notes.push(format!(
+                "{name} keeps the constraint `--operators {operators}` of the last container on its volumes"
+            ));
         }
         let is_pinned = next.constraints.pin == Some(true) || next.options.pinned_because().is_some();
         if is_pinned && !settings.on_site_loss.is_wait() {
@@ -264,7 +306,7 @@ impl VolumeList {
         }
         let kept = match Source::of_request(Some(&*next)) {
             Source::File => settings.carry(next, Source::File).kept,
-            _ if *former == none => Vec::new(),
+            _ if formers.is_empty() => Vec::new(),
             _ => {
                 let joined = settings.after_file(LastingSettings::of(next), &next.options.labels);
                 LastingSettings { by_file: SetByFile::default(), ..joined }.carry(next, Source::Past).kept
@@ -273,7 +315,7 @@ impl VolumeList {
         let heading = format!(
             "{name} takes the volumes of the removed {}, and its settings; `--on-site-loss wait` and `--backup-every off`, \
              or these keys under `x-godwit`, deploy it without them",
-            former.fleet.as_ref().unwrap_or(&former.container)
+            Vec::from_iter(formers.iter().map(|one| one.name())).join(" and ")
         );
         notes.extend((!kept.is_empty()).then_some(heading).into_iter().chain(kept));
         notes
@@ -335,7 +377,8 @@ mod tests {
     fn a_new_container_gets_the_settings_of_the_one_whose_volume_it_takes_unless_it_turns_them_off() {
         let db = Predecessor::new("db".into(), vec!["data".into()], LastingSettings::of(&with_all(file(&[]))));
         let sidecar = Predecessor::new("dump".into(), vec!["data".into()], LastingSettings::default());
-        let list = VolumeList { predecessors: vec![db, sidecar], ..VolumeList::default() };
+        let predecessors = [db, sidecar].map(|one| Predecessor { in_group: true, ..one }).into();
+        let list = VolumeList { predecessors, ..VolumeList::default() };
         let gets = |mut next: Deploy, name: &str, volume: &str| {
             next.name = Some(Text::clipped(name));
             next.options.named_volumes.insert(volume.to_owned(), "/data".to_owned());
@@ -351,6 +394,40 @@ mod tests {
         assert_eq!(gets(file(&[]), "dump", "data"), [false; 3]);
         assert_eq!(gets(file(&[NO_PROTECTION, NO_BACKUP]), "db", "data"), [false, false, true]);
         assert_eq!(gets(pinned, "db", "data"), [false, true, true]);
+    }
+
+    /// The deployment of `db` on these volumes after these containers, the latest first, and its notes.
+    fn db_after(formers: &[(&str, &str, Deploy)], volumes: &[&str], mut next: Deploy) -> (Deploy, String) {
+        let mut list = VolumeList::default();
+        for (name, volume, its) in formers {
+            list.predecessors.push(Predecessor::new((*name).into(), vec![(*volume).into()], LastingSettings::of(its)));
+        }
+        next.name = Some(Text::clipped("db"));
+        next.options.named_volumes.extend(volumes.iter().map(|name| ((*name).to_owned(), format!("/{name}"))));
+        let notes = list.pass_on(&mut next).join("\n");
+        (next, notes)
+    }
+
+    #[test]
+    fn the_last_container_on_each_volume_counts_whatever_its_name() {
+        let (plain, full) = (file(&[]), with_all(file(&[])));
+        let later = [("db2", "a", full.clone()), ("db", "a", plain.clone())];
+        assert!(db_after(&later, &["a"], file(&[])).0.options.host.backup.is_some());
+        let mut elsewhere = plain;
+        elsewhere.constraints.sites = vec!["s2".into()];
+        let (next, notes) = db_after(&[("db", "a", elsewhere), ("log", "b", full)], &["a", "b"], file(&[]));
+        assert!(next.options.host.backup.is_some() && !next.on_site_loss.is_wait());
+        assert!(notes.contains("does not get all constraints of log: --sites s1"), "{notes}");
+    }
+
+    #[test]
+    fn the_operators_return_with_a_note_unless_the_sites_are_named() {
+        let mut former = file(&[]);
+        former.constraints.operators = vec!["own".into()];
+        let formers = [("db", "a", former)];
+        let (next, notes) = db_after(&formers, &["a"], file(&[]));
+        assert!(next.constraints.operators == ["own"] && notes.contains("--operators own"), "{notes}");
+        assert!(db_after(&formers, &["a"], with_all(file(&[]))).0.constraints.operators.is_empty());
     }
 
     #[test]

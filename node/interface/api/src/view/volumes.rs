@@ -36,6 +36,9 @@ pub struct Predecessor {
     pub container: String,
     /// The name of its fleet, if it was a member of one.
     pub fleet: Option<String>,
+    /// Whether it was a member of a group, and so may have shared its volumes.
+    #[serde(default)]
+    pub in_group: bool,
     /// Its named volumes, without the copies of read-only paths.
     pub volumes: Vec<String>,
     /// The ledger's height at its removal.

@@ -64,7 +64,6 @@ const SIDE_FILES: &[(&str, Format, &str)] = &[
     (INVITATIONS, Format::Json, "this site's invitations have ended"),
     (layout::MACHINE, Format::Json, "the disk is bound to this machine anew"),
     (layout::OWED_PROTECTION, Format::Json, "a new container may lack its protection: see `godwit ps`"),
-    (layout::PREDECESSORS, Format::Json, "the next container on a kept volume may lack its protection and backups"),
     (layout::PROBLEMS_BEFORE_REBOOT, Format::Json, "all problems count as new after this site's turn to reboot"),
     (layout::PROPOSALS, Format::Json, "open proposals must be made again"),
     (layout::REVISIONS, Format::Json, "this site cannot roll back to that revision"),

@@ -4,9 +4,9 @@
 //! a site. A site that has missed the removal asks the sites that keep the volumes.
 
 use std::collections::BTreeSet;
-use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
+use std::{fs, io};
 
 use futures::future::join_all;
 use godwit_api::caller::Caller;
@@ -16,10 +16,11 @@ use godwit_config::storage::json;
 use godwit_config::storage::layout::PREDECESSORS;
 use godwit_ledger::state::State;
 use godwit_os::deadline::scaled;
+use godwit_os::file::{self, WriteOptions};
 use godwit_protocol::application::Naming;
 use godwit_protocol::operator::TenantName;
 use godwit_protocol::volume::is_read_only_copy;
-use godwit_protocol::{ContainerId, Hash};
+use godwit_protocol::{ContainerId, Hash, SiteId};
 use tokio::time::timeout;
 use tracing::warn;
 
@@ -37,6 +38,19 @@ fn file_prefix(tenant: Option<&TenantName>) -> String {
     Hash::of_parts("godwit/predecessors", &[tenant.map_or("", |name| name.as_str()).as_bytes()]).to_string()
 }
 
+/// A later container of the same name replaces a note only if it had the same volumes.
+fn file_name(tenant: Option<&TenantName>, note: &Predecessor) -> String {
+    let names = BTreeSet::from_iter(&note.volumes);
+    let parts = Vec::from_iter([&note.container].into_iter().chain(names).map(String::as_bytes));
+    format!("{}-{}.json", file_prefix(tenant), Hash::of_parts("godwit/predecessor", &parts))
+}
+
+/// Whether a site may decide the settings for a tenant's volumes: this one, and each that gives its operator's commands.
+fn is_trusted(context: &SiteContext, state: &State, site: SiteId, tenant: Option<&TenantName>) -> bool {
+    let scope = State::name_scope(Some(&context.home(tenant.cloned())));
+    state.volume_user(site).may_use(&context.me, scope, tenant)
+}
+
 /// Notes the settings of a container of this operator that can leave volumes. `state` still has the container.
 pub fn remember(context: &SiteContext, state: &State, id: &ContainerId) {
     let Some(known) = state.container(id) else { return };
@@ -46,6 +60,7 @@ pub fn remember(context: &SiteContext, state: &State, id: &ContainerId) {
     let tenant = home.as_ref().and_then(|home| home.tenant.clone());
     if volumes.is_empty() && !is_service
         || context.kept_scope(home.as_ref()) != State::name_scope(Some(&context.home(tenant.clone())))
+        || !is_trusted(context, state, home.as_ref().map_or(known.owner, |home| home.site), tenant.as_ref())
     {
         return;
     }
@@ -53,9 +68,15 @@ pub fn remember(context: &SiteContext, state: &State, id: &ContainerId) {
     make_portable(context, &mut settings.constraints);
     let (container, fleet) = (known.register.name.to_string(), state.fleet_of(id).map(|its| its.name.to_string()));
     let directory = context.config.data_dir.join(PREDECESSORS);
-    let path = directory.join(format!("{}-{}.json", file_prefix(tenant.as_ref()), Hash::of(container.as_bytes())));
-    let note = Predecessor { fleet, height: state.height().0, ..Predecessor::new(container, volumes, settings) };
-    if let Err(error) = fs::create_dir_all(&directory).and_then(|()| json::write(&path, &note)) {
+    let (height, in_group) = (state.height().0, state.group(id).is_some());
+    let note = Predecessor { fleet, height, in_group, ..Predecessor::new(container, volumes, settings) };
+    // The caller may be the event loop. A site that loses its note with the power asks the owner, which has synced its own.
+    let options = if known.owner == context.me { WriteOptions::DURABLE } else { WriteOptions::ATOMIC };
+    let write = || -> io::Result<()> {
+        fs::create_dir_all(&directory)?;
+        file::write(&directory.join(file_name(tenant.as_ref(), &note)), serde_json::to_vec(&note)?, options)
+    };
+    if let Err(error) = write() {
         warn!(container = note.container, %error, "cannot keep the settings of a removed container");
     }
 }
@@ -91,7 +112,8 @@ impl Volumes {
         let unknown =
             list.volumes.iter().filter(is_kept).filter(|one| !found.iter().any(|its| its.has_left(&one.name)));
         let mut sites = BTreeSet::from_iter(unknown.map(|one| one.site));
-        sites.retain(|site| *site != self.context.me && !list.foreign.contains(site));
+        let state = self.state();
+        sites.retain(|site| *site != self.context.me && is_trusted(&self.context, &state, *site, of.tenant.as_ref()));
         let ask = |site| {
             let operation = Operation::Predecessors(of.clone());
             timeout(scaled(LISTING), self.remote.ask::<Vec<Predecessor>>(Target::Site(site), caller, operation))
@@ -101,5 +123,19 @@ impl Volumes {
         found.extend(answers.into_iter().flatten().flatten().flatten().filter(has_any));
         found.sort_by_key(|note| std::cmp::Reverse(note.height));
         found
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn containers_of_one_name_share_a_note_only_if_they_had_the_same_volumes() {
+        let name = |volumes: [&str; 2]| {
+            file_name(None, &Predecessor::new("db".into(), volumes.map(str::to_owned).into(), Default::default()))
+        };
+        assert_eq!(name(["pg15", "logs"]), name(["logs", "pg15"]));
+        assert_ne!(name(["pg15", "logs"]), name(["pg16", "logs"]));
     }
 }
