@@ -160,9 +160,11 @@ fn a_site_of_a_release_before_0_4_0_is_neither_named_nor_served_and_its_offers_a
     for (newest_rules, takes_part) in [(OLDEST_PEER_RULES - 1, false), (OLDEST_PEER_RULES, true)] {
         let mut other = capabilities(HOST, 1, 1);
         other.software.newest_rules = newest_rules;
-        let mut source = Bench::owning(4, &[1]).capable().under(OLDEST_PEER_RULES);
+        let mut source = Bench::owning(5, &[1]).capable().under(OLDEST_PEER_RULES);
         source.loaded(1, &[1]);
-        for (n, release) in [(1, &other), (2, &capabilities(HOST, 1, 1))] {
+        // With fewer able sites the offer would name the others too.
+        let usual = capabilities(HOST, 1, 1);
+        for (n, release) in [(1, &other), (2, &usual), (3, &usual), (4, &usual)] {
             source.hears(n, 1);
             source.hears_announcement(n, release);
         }
