@@ -30,6 +30,10 @@ impl Outcome {
     }
 }
 
+fn status() -> Value {
+    json!(godwit_api::view::StatusView { rules: godwit_protocol::version::NEWEST_RULES, ..fake::status() })
+}
+
 /// Runs a command at a site without fleets. The script gets each request as `METHOD PATH`, and the number of equal ones before it.
 async fn typed(line: &str, script: impl Fn(&str, usize) -> Answer + Send + Sync + 'static) -> Outcome {
     let (dir, requests, script) = (tempfile::tempdir().unwrap(), Arc::new(Mutex::new(Vec::new())), Arc::new(script));
@@ -39,7 +43,12 @@ async fn typed(line: &str, script: impl Fn(&str, usize) -> Answer + Send + Sync 
         let body = axum::body::to_bytes(request.into_body(), usize::MAX).await.unwrap();
         let before = seen.lock().iter().filter(|(sent, _)| *sent == name).count();
         seen.lock().push((name.clone(), serde_json::from_slice(&body).unwrap_or_default()));
-        match if name.starts_with("GET /v1/fleets") { Err(Kind::NotFound) } else { script(&name, before) } {
+        let answer = match name.strip_prefix("GET /v1/fleets") {
+            Some("") => Ok(json!([])),
+            Some(_) => Err(Kind::NotFound),
+            None => script(&name, before),
+        };
+        match answer {
             Ok(Value::String(text)) => (StatusCode::OK, text),
             Ok(body) => (StatusCode::OK, body.to_string()),
             Err(kind) => (StatusCode::CONFLICT, json!(ApiProblem::new(kind, format!("refused {name}"))).to_string()),
@@ -156,7 +165,7 @@ async fn a_drain_and_a_reboot_fail_for_their_own_losses_of_memory() {
             let lossy = OfferView { state, source, lost_memory: true, ..fake::offers().remove(0) };
             Ok(match request {
                 "GET /v1/offers" if before >= first_listing => json!([lossy]),
-                "GET /v1/status" => json!(fake::status()),
+                "GET /v1/status" => status(),
                 "POST /v1/reboots" => json!({ "sites": [], "notes": [] }),
                 "POST /v1/drain" => json!({ "on": true, "containers": [] }),
                 _ => json!([]),
@@ -243,7 +252,7 @@ async fn a_drain_waits_on_after_each_kind_of_poll_has_failed_once() {
         ("POST /v1/drain", 1) => Err(Kind::Unavailable),
         ("POST /v1/drain", _) => Ok(json!({ "on": true, "containers": [] })),
         (_, 0) => Err(Kind::Timeout),
-        ("GET /v1/status", _) => Ok(json!(fake::status())),
+        ("GET /v1/status", _) => Ok(status()),
         _ => Ok(json!([])),
     };
     assert_eq!(typed("drain --wait", script).await.error, None);
@@ -266,7 +275,7 @@ fn with_car(request: &str, _: usize) -> Answer {
     match request {
         "GET /v1/projects/shop/docker" => Ok(json!([])),
         "GET /v1/clients" => Ok(json!([car])),
-        "GET /v1/status" => Ok(json!(fake::status())),
+        "GET /v1/status" => Ok(status()),
         "GET /v1/containers" => Ok(json!([])),
         "GET /v1/volumes" => Ok(json!(VolumeList::default())),
         "GET /v1/auth/me" | "GET /v1/events" => Ok(json!({})),
