@@ -106,17 +106,23 @@ impl LoopCore {
         Ok(id)
     }
 
+    /// Whether the ledger takes actors. Records and attributions must agree on that: an attribution without its actor would get one
+    /// of its own, without end.
+    fn names_actors(&self) -> bool {
+        let attribution: Message = UserChange::Attribution(RecordId([0; 32])).into();
+        gate::check_record(self.ledger.state(), &attribution).is_ok()
+    }
+
     pub(super) fn with_actor(&self, message: Message) -> Message {
-        let actor = acting::current().filter(|_| !gate::is_shut(self.ledger.state()));
+        let actor = acting::current().filter(|_| self.names_actors());
         actor.and_then(|actor| actor.named_in(&message)).unwrap_or(message)
     }
 
     /// Appends the statement that an actor has caused or approved a committed record.
     pub fn attribute(&mut self, record: RecordId, actor: Actor) {
-        let (state, message): (_, Message) = (self.ledger.state(), UserChange::Attribution(record).into());
-        if gate::check_record(state, &message).is_ok() && state.is_eligible(&self.context.me) {
+        if self.names_actors() && self.ledger.state().is_eligible(&self.context.me) {
             // The record's size is bounded.
-            let _ = acting::call(Some(actor), || self.append(message));
+            let _ = acting::call(Some(actor), || self.append(UserChange::Attribution(record).into()));
         }
     }
 
