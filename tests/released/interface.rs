@@ -10,9 +10,13 @@ use serde_json::Value;
 
 use crate::{LAST, describe, ensure_kept};
 
-/// A new mesh begins at the newest rules, and a container has only the limits that it names.
-const CHANGED_FLAG_DEFAULTS: [&str; 3] =
-    ["godwit genesis create --rules default ", "godwit deploy --cpus default ", "godwit deploy --memory default "];
+/// A new mesh begins at the newest rules. A container has only the limits that it names, and the protection of its kept volumes.
+const CHANGED_FLAG_DEFAULTS: [&str; 4] = [
+    "godwit genesis create --rules default ",
+    "godwit deploy --cpus default ",
+    "godwit deploy --memory default ",
+    "godwit deploy --on-site-loss default ",
+];
 
 /// The settings whose released default was unsafe. The changelog has the step for each, and files that name them still open.
 const CHANGED_SETTINGS: &str =
