@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use godwit_dataplane::entry::EntryRules;
-use godwit_dataplane::{PacketSink, host_firewall};
+use godwit_dataplane::{NextHop, PacketSink, host_firewall};
 use godwit_kube::lifecycle::Handler;
 use godwit_oci::fence::Deadline;
 use godwit_protocol::capacity::Platform;
@@ -47,7 +47,7 @@ use super::traits::{
 };
 use super::{
     Answer, Check, Deploy, Deployed, Description, Error, ErrorKind, Filled, Frozen, Layered, ListedContainer,
-    LogStream, Logs, Movability, NamedImage, NextHop, Port, Protocol, Resumed, Spec, State, Usage, doctor,
+    LogStream, Logs, Movability, NamedImage, Port, Protocol, Resumed, Spec, State, Usage, doctor,
 };
 
 /// A runtime that connects to its engine on first use.

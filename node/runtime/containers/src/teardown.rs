@@ -1,14 +1,14 @@
 //! Stops a site's containers, and undoes what the site has set up in the kernel. No data is deleted.
 
 use futures::future::join_all;
-use godwit_dataplane::{BRIDGE, host_firewall, iptables, netlink, nft};
+use godwit_dataplane::{BRIDGE, Range, host_firewall, iptables, netlink, nft};
 
 use super::config::EngineKind;
 use super::containers::SleepOps;
 use super::engine::runc::{apparmor, conmon};
 use super::lazy::LazyRuntime;
 use super::traits::LifecycleOps;
-use super::{Error, ErrorKind, Range, State};
+use super::{Error, ErrorKind, State};
 
 /// Stops all running containers side by side, each with its usual grace period; how many there were. Frozen ones are left to
 /// their handoffs.

@@ -11,6 +11,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
+use godwit_dataplane::NextHop;
 use godwit_oci::fence::Deadline;
 use godwit_protocol::container::Mode;
 use godwit_protocol::machine::{ProcessNeeds, SocketKinds};
@@ -21,7 +22,7 @@ use super::exec::{ExecSession, ExecSpec};
 use super::migration::saved::{Saved, Saver, Unpacked};
 use super::{
     Answer, Check, Deploy, Deployed, Description, Error, ErrorKind, Filled, Frozen, Layered, ListedContainer,
-    LogStream, Logs, Movability, NamedImage, NextHop, Port, Resumed, Spec, State, Usage,
+    LogStream, Logs, Movability, NamedImage, Port, Resumed, Spec, State, Usage,
 };
 
 /// All operations. An `Arc<dyn ContainerRuntime>` coerces to an `Arc` of any of its parts.

@@ -10,7 +10,7 @@ use godwit_checkpoint::inventory::{
 };
 use godwit_checkpoint::pages::prefetch::MissingPages;
 use godwit_checkpoint::precopy;
-use godwit_dataplane::{mute, outbound, syn_hold};
+use godwit_dataplane::{NextHop, mute, outbound, syn_hold};
 use godwit_oci::external::left_out;
 use godwit_oci::synced::SyncedTmpfs;
 use godwit_options::error::chain;
@@ -31,7 +31,7 @@ use crate::migration::file_sync::{FinalSync, tmpfs};
 use crate::migration::preflight::{self, GHOST_MAX};
 use crate::migration::process::Init;
 use crate::migration::rehearsal::Rehearsal;
-use crate::{Deploy, ErrorKind, Frozen, NextHop, Spec, State};
+use crate::{Deploy, ErrorKind, Frozen, Spec, State};
 
 /// How often a dump is tried that fails for a reason that may pass, and for how long the container runs in between.
 pub(super) const ATTEMPTS: (u32, Duration) = (3, Duration::from_millis(200));

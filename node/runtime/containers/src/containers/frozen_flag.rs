@@ -7,12 +7,13 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
+use godwit_dataplane::NextHop;
 use godwit_protocol::sleep::Phase;
 use godwit_protocol::{Address, ContainerId};
 
 use super::Containers;
 use crate::engine::Container;
-use crate::{Deploy, ErrorKind, NextHop};
+use crate::{Deploy, ErrorKind};
 
 impl Containers {
     /// Holds a flag for each container that is frozen.

@@ -6,6 +6,7 @@ use std::time::Instant;
 use futures::{StreamExt, TryFutureExt, TryStreamExt};
 use godwit_checkpoint::criu::Tree;
 use godwit_checkpoint::inventory::Inventory;
+use godwit_dataplane::NextHop;
 use godwit_protocol::bounded::Text;
 use godwit_protocol::container::{Image, Kind};
 use godwit_protocol::{ContainerId, ImageId, MilliCpu};
@@ -23,8 +24,7 @@ use crate::monitor::milli_cpu;
 use crate::monitor::platform::own_terms;
 use crate::traits::ContainerDetails;
 use crate::{
-    Deploy, Deployed, Description, Error, ErrorKind, ListedContainer, LogStream, Logs, Movability, NextHop, Spec,
-    State, Usage,
+    Deploy, Deployed, Description, Error, ErrorKind, ListedContainer, LogStream, Logs, Movability, Spec, State, Usage,
 };
 
 impl Containers {

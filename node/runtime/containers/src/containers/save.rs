@@ -20,7 +20,7 @@ use godwit_checkpoint::inventory::{
     Carried, Databases, InotifyQueues, Obstacle, Surroundings, device_obstacles, failures, shared_objects,
 };
 use godwit_checkpoint::saved::{FrozenMemory, MemorySaver};
-use godwit_dataplane::Routes;
+use godwit_dataplane::{NextHop, Routes};
 use godwit_layer::Moment;
 use godwit_options::clock::now;
 use godwit_options::error::chain;
@@ -51,7 +51,7 @@ use crate::migration::preflight;
 use crate::migration::process::Init;
 use crate::migration::saved::{GROUP, INFO, LastDump, Saved, SavedInfo, Saver, SaverState};
 use crate::migration::slept::SleepStart;
-use crate::{Deploy, ErrorKind, NextHop, Spec, State};
+use crate::{Deploy, ErrorKind, Spec, State};
 
 /// CRIU's work directory, in a member's directory.
 const WORK: &str = "work";
@@ -420,21 +420,6 @@ impl SaveJob {
     /// Makes new exec sessions wait until the result is dropped. runc refuses to start one in a paused container.
     fn pause_sessions(&self) -> Vec<tokio::sync::OwnedRwLockWriteGuard<()>> {
         Handle::current().block_on(self.sessions.pause(self.members.iter().map(|one| one.container).collect()))
-    }
-
-    fn capture_files(&self, saver: &mut SaverState) -> Result<Captured, ErrorKind> {
-        let _paused = self.pause_sessions();
-        let (_turn, mut running, tokio) = (self.turn(false)?, self.running(), Handle::current());
-        let Self { engine, fences, .. } = self;
-        running.retain(|(one, _)| !fences.is_paused(one.container));
-        saver.sender.defer();
-        let began = Instant::now();
-        let paused =
-            tokio.block_on(all(running.iter().map(|(one, _)| fences.pause(&**engine, one.container, &one.found))));
-        let (taken, read) = (now(), paused.and_then(|_| saver.round_of_files(Moment::Stopped)));
-        tokio
-            .block_on(all(running.iter().map(|(one, _)| fences.unpause(&**engine, one.container, Some(&one.found)))))?;
-        read.map(|_| Captured::files(taken, began.elapsed()))
     }
 
     /// The inotify queues of the running members, once they are empty. A member that does not read its events is left out.

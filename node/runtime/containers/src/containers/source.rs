@@ -9,6 +9,7 @@ use std::time::Instant;
 
 use godwit_checkpoint::pages::prefetch::MissingPages;
 use godwit_checkpoint::precopy;
+use godwit_dataplane::NextHop;
 use godwit_protocol::container::Mode;
 use godwit_protocol::{Address, ContainerId, Millis};
 use serde::{Deserialize, Serialize};
@@ -19,7 +20,7 @@ use crate::disk::{read_json, write_json};
 use crate::migration::dump;
 use crate::migration::process::Init;
 use crate::migration::work_dir::WorkDir;
-use crate::{ErrorKind, NextHop, Resumed, Spec, State};
+use crate::{ErrorKind, Resumed, Spec, State};
 
 /// The state of a pre-copy from this site.
 pub(super) enum Precopy {

@@ -7,6 +7,7 @@ use futures::TryFutureExt;
 use futures::future::join_all;
 use godwit_checkpoint::criu::Tree;
 use godwit_checkpoint::inventory::{ConnectionSurvey, Databases, Obstacle, Terms, shared_objects};
+use godwit_dataplane::NextHop;
 use godwit_protocol::container::Kind;
 use godwit_protocol::{ContainerId, Millis};
 
@@ -22,7 +23,7 @@ use crate::migration::file_sync::tmpfs;
 use crate::migration::process::Init;
 use crate::migration::{connections, dump, preflight};
 use crate::traits::MemberPaths;
-use crate::{Deploy, ErrorKind, Frozen, NextHop, State};
+use crate::{Deploy, ErrorKind, Frozen, State};
 
 impl Containers {
     /// The members, those that run first.

@@ -1,17 +1,21 @@
-//! Tells after a reboot whether containers' files are still those of a checkpoint.
+//! Captures a checkpoint of files alone, and tells after a reboot whether containers' files are still those of a checkpoint.
 //!
 //! Only the content can show that: `fdatasync` makes a write durable without its file's times, so a power cut can keep the one and
 //! lose the other.
 
-use godwit_layer::{Limits, SessionError};
+use std::time::Instant;
+
+use godwit_layer::{Limits, Moment, SessionError};
 use godwit_oci::member::SHM;
 use godwit_options::clock::now;
 use godwit_protocol::{ContainerId, Hash, Time};
+use tokio::runtime::Handle;
 
-use super::SaveJob;
+use super::{Captured, SaveJob};
 use crate::ErrorKind;
 use crate::blocking::on_thread;
 use crate::containers::Containers;
+use crate::containers::group::all;
 use crate::engine::Container;
 use crate::migration::file_sync::SyncRoot;
 use crate::migration::saved::SaverState;
@@ -27,6 +31,21 @@ fn digest(roots: impl IntoIterator<Item = Hash>) -> Hash {
 }
 
 impl SaveJob {
+    pub(super) fn capture_files(&self, saver: &mut SaverState) -> Result<Captured, ErrorKind> {
+        let _paused = self.pause_sessions();
+        let (_turn, mut running, tokio) = (self.turn(false)?, self.running(), Handle::current());
+        let Self { engine, fences, .. } = self;
+        running.retain(|(one, _)| !fences.is_paused(one.container));
+        saver.sender.defer();
+        let began = Instant::now();
+        let paused =
+            tokio.block_on(all(running.iter().map(|(one, _)| fences.pause(&**engine, one.container, &one.found))));
+        let (taken, read) = (now(), paused.and_then(|_| saver.round_of_files(Moment::Stopped)));
+        tokio
+            .block_on(all(running.iter().map(|(one, _)| fences.unpause(&**engine, one.container, Some(&one.found)))))?;
+        read.map(|_| Captured::files(taken, began.elapsed()))
+    }
+
     /// The digest of all members' trees, as of their last round.
     pub(super) fn digest_of_files(&self, saver: &SaverState) -> Hash {
         let trees = self.members.iter().zip(&saver.members).flat_map(|(one, sent)| lasting(&one.found, &sent.trees));

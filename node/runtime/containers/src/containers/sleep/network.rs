@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::net::Ipv4Addr;
 
+use godwit_dataplane::NextHop;
 use godwit_dataplane::lan::Occasion;
 use godwit_dataplane::publish::{publish_at, unpublish};
 use godwit_dataplane::reservation::PortReservation;
@@ -11,7 +12,7 @@ use godwit_protocol::{Address, ContainerId};
 
 use super::book::Sleep;
 use crate::containers::Containers;
-use crate::{Deploy, ErrorKind, NextHop, Port};
+use crate::{Deploy, ErrorKind, Port};
 
 /// The note that a container has a table of ports.
 const PORTS: &str = "ports";

@@ -11,7 +11,7 @@ use bollard::models::{
     RestartPolicyNameEnum,
 };
 use bollard::query_parameters::{CreateContainerOptionsBuilder, InspectNetworkOptions, ListContainersOptionsBuilder};
-use godwit_dataplane::{BRIDGE, iptables, ipv6, setup};
+use godwit_dataplane::{BRIDGE, Range, iptables, ipv6, setup};
 use godwit_protocol::Address;
 use godwit_protocol::device::GPU;
 
@@ -20,7 +20,7 @@ use super::records::turn;
 use super::{DockerRuntime, LABEL_CONTAINER, LABEL_KEY, LABEL_MESH, LABEL_SPEC, stored_spec};
 use crate::blocking::on_thread;
 use crate::engine::{Container, Engine, without_mptcp};
-use crate::{Deploy, ErrorKind, Port, Range, Spec};
+use crate::{Deploy, ErrorKind, Port, Spec};
 
 /// The engine's name for the mesh's network.
 pub(crate) const NETWORK: &str = "godwit";

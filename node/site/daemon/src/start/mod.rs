@@ -1,10 +1,8 @@
 //! Starts a site: opens its files, builds the daemon's parts, starts the API and recovers the state machines.
 
+mod files;
+
 use std::collections::VecDeque;
-use std::fs::{self, DirBuilder, Permissions};
-use std::io;
-use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
-use std::path::Path;
 use std::sync::{Arc, Weak};
 
 use anyhow::Context;
@@ -16,11 +14,8 @@ use godwit_api::serve::Tcp;
 use godwit_api::tls::Identity;
 use godwit_api::users::Users;
 use godwit_config::Config;
-use godwit_config::storage::journal::Journal;
 use godwit_config::storage::layout::{API_IDENTITY, ENGINE, HANDOFFS, IMAGES, ORIGINS, PROJECTS, UPLOADS};
-use godwit_config::storage::machine::{self, Board};
-use godwit_config::storage::operator::Credentials;
-use godwit_config::storage::{damage, genesis, lost_journal};
+use godwit_config::storage::{damage, genesis};
 use godwit_containers::admission::Gate;
 use godwit_containers::config::Config as RuntimeConfig;
 use godwit_containers::lazy::LazyRuntime;
@@ -30,7 +25,6 @@ use godwit_containers::{Range, monitor};
 use godwit_daemon_core::access::Access;
 use godwit_daemon_core::activity::Claims;
 use godwit_daemon_core::backups::Backups;
-use godwit_daemon_core::checkpoint_space;
 use godwit_daemon_core::context::SiteContext;
 use godwit_daemon_core::disk::{DiskKeeper, DiskParts, open_reserve};
 use godwit_daemon_core::failover::FailoverHost;
@@ -41,7 +35,7 @@ use godwit_daemon_core::handoff::{Advance, Finished, HandoffDirs, Tasks};
 use godwit_daemon_core::history::History;
 use godwit_daemon_core::images::NamedImages;
 use godwit_daemon_core::keeper::Keepers;
-use godwit_daemon_core::lifecycle::{self, Lifecycle, LifecycleHost, autostart};
+use godwit_daemon_core::lifecycle::{self, Lifecycle, LifecycleHost};
 use godwit_daemon_core::loop_core::{Contact, LoopCore, Records, Step};
 use godwit_daemon_core::mesh_clock::MeshClock;
 use godwit_daemon_core::metrics::Metrics;
@@ -64,7 +58,7 @@ use godwit_ledger::replica;
 use godwit_net::{Endpoint, NetConfig, NetEvent, Protocol};
 use godwit_options::clock::{BaseFile, now};
 use godwit_protocol::capacity::Platform;
-use godwit_protocol::handoff::{JournalEntry, Timeouts};
+use godwit_protocol::handoff::Timeouts;
 use godwit_protocol::record::trust::KeyReplacement;
 use godwit_protocol::site::{Admission, Config as SiteConfig, Load, Site};
 use godwit_protocol::version::Capabilities;
@@ -73,8 +67,9 @@ use prometheus_client::registry::Registry;
 use tokio::sync::{broadcast, mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
-use tracing::{info, warn};
+use tracing::info;
 
+use self::files::{Files, open_files, prepare_directories};
 use super::backup_commands::BackupCommands;
 use super::commands::{Commands, ExecSessions};
 use super::deployments::Deployments;
@@ -395,44 +390,6 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
     Ok((host, Sources { net, failover, vehicles, finished, advances, loads, verified, calls }, api))
 }
 
-fn prepare_directories(config: &Config) -> anyhow::Result<()> {
-    if let Err(error) = autostart::notice(&config.data_dir, &config.run_dir) {
-        warn!(%error, "cannot record the reboot: containers that it stopped stay stopped");
-    }
-    if let Err(error) = checkpoint_space::mount_if_needed(&config.run_dir) {
-        warn!(%error, "cannot mount a tmpfs for checkpoints; they share {} with the host", config.run_dir.display());
-    }
-    for (dir, own) in [(&config.data_dir, &[ENGINE, IMAGES, HANDOFFS][..]), (&config.run_dir, &[HANDOFFS][..])] {
-        make_private(dir, own).with_context(|| format!("create {} with owner-only permissions", dir.display()))?;
-    }
-    damage::check_side_files(&config.data_dir);
-    damage::check_verdicts(&config.data_dir)?;
-    if let Err(error) = machine::record(&config.data_dir, &Board::here()) {
-        warn!(%error, "cannot record the board's serial number: a copy of this disk would start on another machine");
-    }
-    Ok(())
-}
-
-/// The site's durable state.
-struct Files {
-    ledger: Ledger,
-    key: SigningKey,
-    operator: Credentials,
-    journal: Journal<JournalEntry>,
-    journaled: Vec<JournalEntry>,
-}
-
-fn open_files(config: &Config, founding: &VersionedGenesis) -> anyhow::Result<Files> {
-    let (ledger, key) = Ledger::open(config, founding)?;
-    let me = SiteId::from(key.verifying_key());
-    let operator = Credentials::load(&config.key, &founding.mesh(), me)?;
-    let (journal, journaled) = lost_journal::open(&config.data_dir)?;
-    if ledger.state().member(&me).is_none() {
-        warn!(site = %me, "this site is not a member of mesh {}: waiting to be admitted", founding.body.name);
-    }
-    Ok(Files { ledger, key, operator, journal, journaled })
-}
-
 /// Probes the machine for the settings of the site state machine.
 async fn site_config(config: &Config, founding: &VersionedGenesis, me: SiteId, platform: Platform) -> SiteConfig {
     let gpu_state = monitor::gpu::state(&config.criu).await.is_ok();
@@ -633,37 +590,9 @@ fn handoff_timeouts(wanted: Timeouts, clock_bound: Millis) -> Timeouts {
     Timeouts { fresh: wanted.fresh.max(clock_bound.plus(clock_bound)), ..wanted }
 }
 
-/// Creates `dir` and its subdirectories `own` with mode 0700, because they hold containers' memory and files.
-fn make_private(dir: &Path, own: &[&str]) -> io::Result<()> {
-    let make = |path: &Path| DirBuilder::new().recursive(true).mode(0o700).create(path);
-    // An existing `dir` keeps its mode: it may be shared, as `/tmp` is.
-    make(dir)?;
-    own.iter().map(|name| dir.join(name)).try_for_each(|path| {
-        make(&path)?;
-        fs::set_permissions(&path, Permissions::from_mode(0o700))
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn site_directories_are_private_and_an_existing_parent_keeps_its_mode() {
-        let root = tempfile::tempdir().unwrap();
-        let modes = |dir: &Path| {
-            [dir.to_owned(), dir.join(ENGINE)].map(|path| fs::metadata(path).unwrap().permissions().mode() & 0o777)
-        };
-        let (new, shared) = (root.path().join("site/data"), root.path().join("shared"));
-        fs::create_dir_all(shared.join(ENGINE)).unwrap();
-        for open in [shared.clone(), shared.join(ENGINE)] {
-            fs::set_permissions(open, Permissions::from_mode(0o755)).unwrap();
-        }
-        for dir in [&new, &shared] {
-            make_private(dir, &[ENGINE]).unwrap();
-        }
-        assert_eq!((modes(&new), modes(&shared)), ([0o700, 0o700], [0o755, 0o700]));
-    }
 
     #[test]
     fn a_source_takes_a_target_for_ready_whose_block_is_as_old_as_the_clocks_may_differ() {
