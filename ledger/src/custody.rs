@@ -293,9 +293,10 @@ mod tests {
 
     #[test]
     fn a_winner_that_declines_in_the_block_of_its_award_is_listed_and_a_mere_bidder_is_not() {
-        let mut mesh = Mesh::new();
+        // Under these rules the loads alone rank the bids.
+        let mut mesh = Mesh::founded_at(1);
         let offer = mesh.offered(1);
-        let records = [(1, bid(offer, 100)), (2, bid(offer, 200)), (3, bid(offer, 300)), (1, decline(offer, 1))];
+        let records = [(1, bid(offer, 0)), (2, bid(offer, 400)), (3, bid(offer, 900)), (1, decline(offer, 1))];
         let records = records.map(|(by, message)| mesh.sign(by, message));
         mesh.commit(records.into());
         mesh.say(2, mesh.receipt(offer, 2, 2));

@@ -35,7 +35,6 @@ use wire::Frame;
 use super::admission::Principal;
 use super::context::SiteContext;
 use super::problem::{stopping, unknown};
-use super::snapshot::Snapshots;
 
 /// The capacity of a command's channels of frames and inputs.
 pub const QUEUE_MAX: usize = 16;
@@ -49,10 +48,13 @@ const BETWEEN_ATTEMPTS: Duration = Duration::from_millis(200);
 /// The longest time for which an answer is held back until this site's ledger shows the command's effect.
 const CATCH_UP: Duration = Duration::from_secs(3);
 
+/// Refuses a site that gets no commands.
+type CheckAddressee = dyn Fn(&SiteId) -> Result<(), ApiProblem> + Send + Sync;
+
 /// Sends commands to their targets, and receives those of other sites.
 pub struct Remote {
     context: Arc<SiteContext>,
-    snapshots: Snapshots,
+    check_addressee: Box<CheckAddressee>,
     executions: mpsc::UnboundedSender<Execution>,
 }
 
@@ -93,9 +95,12 @@ impl Session {
 impl Remote {
     /// Begins to accept other sites' commands, and returns the queue of all commands for this site. Open streams and API
     /// connections bound its length. To be called once for an endpoint.
-    pub fn serve(context: Arc<SiteContext>, snapshots: Snapshots) -> (Arc<Self>, mpsc::UnboundedReceiver<Execution>) {
+    pub fn serve(
+        context: Arc<SiteContext>,
+        check_addressee: Box<CheckAddressee>,
+    ) -> (Arc<Self>, mpsc::UnboundedReceiver<Execution>) {
         let (executions, queue) = mpsc::unbounded_channel();
-        let this = Arc::new(Self { context, snapshots, executions });
+        let this = Arc::new(Self { context, check_addressee, executions });
         // The endpoint owns this closure, and `this` owns the endpoint.
         let weak = Arc::downgrade(&this);
         this.context.net.serve(Protocol::Command, move |sender, stream| {

@@ -56,7 +56,7 @@ impl Remote {
         if self.context.net.is_silent(&site) {
             return Err(unreachable(&name));
         }
-        self.snapshots.0.borrow().as_ref().map_or(Ok(()), |snapshot| snapshot.check_takes_commands(&site))?;
+        (self.check_addressee)(&site)?;
         let too_large = |_| ApiProblem::new(Kind::TooLarge, "the command is too large to be sent to another site");
         let actor = acting::current();
         let operation = actor.map_or_else(|| json(operation), |actor| json(&(actor, operation)));

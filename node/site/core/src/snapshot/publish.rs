@@ -36,6 +36,11 @@ pub struct Publisher {
 pub struct Snapshots(pub watch::Receiver<Option<Arc<Snapshot>>>);
 
 impl Snapshots {
+    /// Refuses a site that gets no commands by the newest snapshot, if there is one.
+    pub fn check_addressee(&self, site: &SiteId) -> Result<(), ApiProblem> {
+        self.0.borrow().as_ref().map_or(Ok(()), |snapshot| snapshot.check_takes_commands(site))
+    }
+
     /// Returns the newest snapshot. At startup, waits until the first is published.
     pub async fn latest(&self) -> Result<Arc<Snapshot>, ApiProblem> {
         let mut snapshots = self.0.clone();

@@ -211,7 +211,9 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
     let (tasks, finished, advances) = start_tasks(&context, server)?;
     let tenants = Tenants::start(range, context.ledger.clone(), context.unsettled())?;
     let publisher = Publisher::new(ledger.archive(), ledger.committed().clone());
-    let (calls, (remote, executions)) = (Calls::new(), Remote::serve(Arc::clone(&context), publisher.subscribe()));
+    let (calls, published) = (Calls::new(), publisher.subscribe());
+    let (remote, executions) =
+        Remote::serve(Arc::clone(&context), Box::new(move |site| published.check_addressee(site)));
     let stays_stopped = lifecycle::stays_stopped(calls.lifecycle());
     let (failover, machine) =
         FailoverHost::start(Arc::clone(&context), calls.failover(), tasks.image_transfers(), stays_stopped, exemptions);
