@@ -82,6 +82,10 @@ fn check_mesh(release: Release) -> Result<()> {
             if release != V5 {
                 check_waiting(&mesh, &released)?;
             }
+            // Rules 2 record no operators. After the upgrade s4 counts as a stranger, whose memory no standby restores.
+            if release == V2 {
+                check_lease(&mesh, &released, started)?;
+            }
             upgrade(&mesh)?;
             lease.join().expect("the check does not panic")
         })?;
@@ -227,6 +231,9 @@ fn check_lease(mesh: &Mesh, released: &Value, started: u64) -> Result<()> {
 fn check_standby(mesh: &Mesh, released: &Value) -> Result<()> {
     let (now, compared) = (notes(mesh, "kept")?, if can_resume(released)? { 4 } else { 3 });
     ensure!(now[..compared] == released_notes(released, "kept")[..compared], "kept prints {now:?}");
+    // On another processor the notes do not show that.
+    let refusals = mesh.nodes.iter().map(|node| node.logged("takes no memory")).sum::<Result<u64>>()?;
+    ensure!(refusals == 0, "the standby has refused the memory of kept for its operator");
     Ok(())
 }
 
