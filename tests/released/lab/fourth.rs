@@ -67,7 +67,14 @@ fn check_sleeper(mesh: &Mesh, released: &Value) -> Result<()> {
     let (node, expected) = (mesh.node(3), json!({ "asleep": true, "sleep_after_ms": 3_600_000 }));
     mesh.until("the sleeper is listed", LONG, |_| ensure_same("sleeper", &expected, &node.line("sleeper")?))?;
     let log = node.show(&["logs", "sleeper"])?;
-    node.say(&["wake", "sleeper"])?;
+    match node.say(&["wake", "sleeper"]) {
+        // A machine that cannot resume the checkpoint keeps it until the user gives up the memory.
+        Err(why) if !can_resume(released)? && format!("{why:#}").contains("the container sleeps on") => {
+            node.say(&["stop", "sleeper"])?;
+            node.say(&["start", "sleeper"])?
+        }
+        woken => woken?,
+    };
     mesh.until("the sleeper prints again", LONG, |_| {
         ensure!(node.show(&["logs", "sleeper"])? != log, "its log has no new line");
         Ok(())
