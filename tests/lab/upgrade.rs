@@ -183,21 +183,22 @@ volumes: { v: }
 
 #[test]
 fn apply_recreates_no_unchanged_service_of_the_last_release() -> Result<()> {
-    applies_unchanged_since("5")
+    // As its `up` and `join` wrote it. With the other value `apply` lifts the former default limits, in place.
+    applies_unchanged_since("5", &Settings::for_tests().with("default_limits", "none"))
 }
 
 /// Under rules 2 the last release labels a service as the second release did, and gives it that release's fixed host ports.
 #[test]
 fn apply_recreates_no_unchanged_service_of_rules_2() -> Result<()> {
-    applies_unchanged_since("2")
+    applies_unchanged_since("2", &Settings::for_tests())
 }
 
-fn applies_unchanged_since(rules: &str) -> Result<()> {
+fn applies_unchanged_since(rules: &str, settings: &Settings) -> Result<()> {
     let lab = Lab::up(1, &[])?;
     let mesh = Mesh { nodes: vec![Node::in_lab(&lab.site(1))] };
     let node = mesh.node(1);
     install_release(&mesh.nodes)?;
-    genesis::found_with(&mesh.nodes, &[], &["--rules", rules], &Settings::for_tests())?;
+    genesis::found_with(&mesh.nodes, &[], &["--rules", rules], settings)?;
     node.start()?;
     mesh.until("the site is healthy", LONG, |_| node.get("/v1/health"))?;
     workload::load_image(node.site())?;
