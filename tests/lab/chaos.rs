@@ -14,10 +14,3 @@ fn chaos_on_lossy_links_breaks_no_promise() -> Result<()> {
     plan.lossy = true;
     chaos::run(&plan)
 }
-
-#[test]
-fn chaos_behind_a_filtering_switch_breaks_no_promise() -> Result<()> {
-    let mut plan = Plan::new(1, 2);
-    plan.filtered = true;
-    chaos::run(&plan)
-}

@@ -40,7 +40,7 @@ const OLD: [&str; 2] = ["TEST_KERNEL=6.1", "TEST_CPU_WITHOUT=popcnt"];
 
 /// s2 has a newer kernel than s1, and no userfaultfd. s3 has a richer processor.
 #[test]
-fn a_container_moves_between_unlike_machines_and_through_a_filtering_switch() -> Result<()> {
+fn a_container_moves_between_unlike_machines() -> Result<()> {
     let lab = Lab::up(3, &[])?;
     lab.site(2).refuse_userfaultfd()?;
     let nodes =
@@ -57,18 +57,13 @@ fn a_container_moves_between_unlike_machines_and_through_a_filtering_switch() ->
     let memory = doctor(mesh.node(2), "CRIU: memory")?;
     ensure!(memory["verdict"] == "warn", "{memory}");
 
-    mesh.routes("direct")?;
     let (probe, before) = (workload.probe()?, workload.remember()?);
-    lab.filter_addresses(true)?;
-    mesh.routes("tunnel")?;
     mesh.moves_and_settles("guest", "s1", "s2")?;
     workload.check(&before)?;
     // The record of needs outlasts the daemon.
     mesh.node(2).stop()?;
     mesh.node(2).start()?;
     verdicts(&mesh, "guest", &["live-and-back", "here", "live-one-way"])?;
-    lab.filter_addresses(false)?;
-    mesh.routes("direct")?;
     mesh.moves_and_settles("guest", "s2", "s1")?;
 
     let said = remarks(mesh.node(1), &["migrate", "guest", "--to", "s3", "--wait"])?;
@@ -95,15 +90,6 @@ fn sites_without_userfaultfd_exchange_wake_and_take_over_a_container() -> Result
     mesh.taken_over(&standby, "guest")?;
     mesh.until("it answers", LONG, |_| workload.count())?;
     workload.check(&before)
-}
-
-#[test]
-fn a_setting_forces_the_tunnel_in_both_directions() -> Result<()> {
-    let usual = Settings::usual();
-    let mesh = Mesh::joined_in_lab(&[], &[usual.clone(), usual.with("force_tunnel", true)])?;
-    let (_, workload) = mesh.deploy(mesh.node(2), mesh.node(1), &Load::new("guest", 8))?;
-    mesh.routes("tunnel")?;
-    workload.count().map(drop)
 }
 
 /// s2 gets a newer kernel, and s3 a richer processor.

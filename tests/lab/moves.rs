@@ -140,7 +140,6 @@ fn an_operator_moves_a_container_between_old_and_new_engines_and_a_preference_we
     workload.acknowledge(1)?;
     let probe = workload.probe()?;
     let before = workload.remember()?;
-    mesh.routes("direct")?;
     // There, on, and back to sites that have held it before: to a newer engine, to an older one, and between equal ones.
     for (from, to) in [("s1", "s3"), ("s3", "s2"), ("s2", "s1"), ("s1", "s3")] {
         mesh.moves("nomad", from, to)?;

@@ -14,7 +14,6 @@ use godwit_tests::{Mesh, Workload, inspect, workload};
 #[test]
 fn a_container_moves_to_a_site_on_another_network_and_its_clients_stay_connected() -> Result<()> {
     let mesh = Mesh::in_lab(4, &["--routed"], &Settings::usual())?;
-    mesh.routes("tunnel")?;
     // Its clients go on coming through the site where it was first.
     let source = mesh.node(1);
     let (container, workload) = mesh.deploy(source, source, &Load::new("traveller", 16))?;

@@ -216,14 +216,6 @@ impl Lab {
         run(self.command().arg("heal")).map(drop)
     }
 
-    /// Turns the switch's filter on or off, which drops packets between sites that have a container's address.
-    ///
-    /// # Errors
-    /// When the lab refuses.
-    pub fn filter_addresses(&self, is_on: bool) -> Result<()> {
-        run(self.command().args(["filter", if is_on { "on" } else { "off" }])).map(drop)
-    }
-
     /// A command on the network between the sites, where clients are.
     #[must_use]
     pub fn backbone(&self, program: impl AsRef<std::ffi::OsStr>) -> Command {

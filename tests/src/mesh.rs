@@ -9,7 +9,7 @@ use crate::genesis::{self, Settings};
 use crate::inspect;
 use crate::lab::Lab;
 use crate::node::{Node, Place};
-use crate::view::{Container, Offer, Offered, SiteLine, Status};
+use crate::view::{Container, Offer, Offered, Status};
 use crate::wait::{LONG, until};
 use crate::workload::{self, IMAGE, Workload};
 
@@ -303,21 +303,6 @@ impl Mesh {
             ensure!(views.iter().all(|view| view.owner == first.owner && view.offer.is_none()), "owners: {views:?}");
             inspect::quiet(&mesh.nodes, &first.owner_name)?;
             Ok(first)
-        })
-    }
-
-    /// Waits until packets go this way from each site to all others.
-    ///
-    /// # Errors
-    /// When they go another.
-    pub fn routes(&self, way: &str) -> Result<()> {
-        self.until("the way that packets go", LONG, |mesh| {
-            for node in &mesh.nodes {
-                let sites = node.sites()?;
-                let is_so = |site: &SiteLine| site.local || site.route.as_deref() == Some(way);
-                ensure!(sites.iter().all(is_so), "not {way} from {}: {sites:?}", node.name);
-            }
-            Ok(())
         })
     }
 

@@ -44,7 +44,6 @@ pub struct SiteLine {
     pub connected: bool,
     pub relay: Option<String>,
     pub containers: u32,
-    pub route: Option<String>,
     pub capacity: Option<Capacity>,
 }
 

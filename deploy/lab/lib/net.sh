@@ -203,23 +203,6 @@ heal_command() {
   esac
 }
 
-filter_command() {
-  [[ $# -eq 1 && $1 =~ ^(on|off)$ ]] || die "filter: on or off"
-  check_root
-  [ -e "/run/netns/$NETNS" ] || die "lab '$LAB_NAME' is not up"
-  in_backbone nft 'add table bridge addresses; delete table bridge addresses'
-  [ "$1" = off ] || in_backbone nft -f - <<'NFT'
-table bridge addresses {
-  chain between {
-    type filter hook forward priority 0
-    ip saddr != 10.98.0.0/15 drop
-    ip daddr != { 10.98.0.0/15, 224.0.0.0/4 } drop
-    ip6 saddr != fe80::/10 drop
-  }
-}
-NFT
-}
-
 # The cuts in force, for people: "s1|s2", "s3|all", "s1|backbone".
 cuts() {
   local set

@@ -229,9 +229,9 @@ redis  323232323232  redis:1  porto  running  hybrid  10.77.0.50  fd67::a4d:32  
     assert_eq!(containers::containers_table(&fake::containers(), Layout::Piped, godwit_protocol::Time(0)), expected);
 
     let expected = "\
-NAME   SITE          ROLE       STATE  ADDRESS    NETWORK  ROUTE       CPU         MEMORY   MEM %  GPU  CONTAINERS    HEARD  VERSION  RULES  CGROUP  PAGES  CRIU   CLASS  RTT  OPERATOR  LABELS  PATCHES
-faro   a2a2a2a2a2a2  validator  away   -          -        tunnel        -              -       -    -           1        -  -            -  -       -      -      -        -  -         -       -
-porto  a1a1a1a1a1a1  validator  here   192.0.2.7  quay     -       0.5 / 4  3 GiB / 8 GiB  50.0 %    0           2  1.200 s  0.4.0        2  v2      4k     4.1.1  -        -  -         -       -
+NAME   SITE          ROLE       STATE  ADDRESS    NETWORK      CPU         MEMORY   MEM %  GPU  CONTAINERS    HEARD  VERSION  RULES  CGROUP  PAGES  CRIU   CLASS  RTT  OPERATOR  LABELS  PATCHES
+faro   a2a2a2a2a2a2  validator  away   -          -              -              -       -    -           1        -  -            -  -       -      -      -        -  -         -       -
+porto  a1a1a1a1a1a1  validator  here   192.0.2.7  quay     0.5 / 4  3 GiB / 8 GiB  50.0 %    0           2  1.200 s  0.4.0        2  v2      4k     4.1.1  -        -  -         -       -
 ";
     assert_eq!(status::sites_table(&fake::sites(), Layout::Piped), expected);
 

@@ -67,7 +67,6 @@ fn a_second_operator_gets_only_what_the_first_has_agreed_to() -> Result<()> {
         &[("name db", NONE), (&to_ours, NONE), ("name second", &second.address), (&to_second, "connected")],
     )?;
     lab.expect(&ours, &[("name first", NONE), ("name vault", NONE)])?;
-    mesh.routes("tunnel")?;
 
     // The end of the guest's side changes its containers' constraints. That side also decides whether memory comes back.
     say(guest, "hosting end s1")?;

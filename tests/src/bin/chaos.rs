@@ -22,21 +22,18 @@ struct Arguments {
     /// Give each site a link of 20 Mbit/s that delays and loses packets
     #[arg(long)]
     lossy: bool,
-    /// Drop packets with containers' addresses between the sites, as a cloud's subnet does
-    #[arg(long)]
-    filtered: bool,
     /// Print the schedule, and run nothing
     #[arg(long)]
     schedule: bool,
     /// Check the history.json of an earlier run, and run nothing
-    #[arg(long, value_name = "HISTORY", conflicts_with_all = ["seed", "minutes", "no_load", "lossy", "filtered", "schedule"])]
+    #[arg(long, value_name = "HISTORY", conflicts_with_all = ["seed", "minutes", "no_load", "lossy", "schedule"])]
     check: Option<PathBuf>,
 }
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
     let mut plan = Plan::new(arguments.seed, arguments.minutes);
-    (plan.load, plan.lossy, plan.filtered) = (!arguments.no_load, arguments.lossy, arguments.filtered);
+    (plan.load, plan.lossy) = (!arguments.no_load, arguments.lossy);
     let outcome = match arguments.check {
         Some(history) => chaos::check_file(&history),
         None if arguments.schedule => {

@@ -40,15 +40,13 @@ pub struct Plan {
     pub load: bool,
     /// Whether each site's link has a delay and loses packets.
     pub lossy: bool,
-    /// Whether the switch drops packets with containers' addresses, so that they take the tunnel.
-    pub filtered: bool,
 }
 
 impl Plan {
     /// A run with the competing load.
     #[must_use]
     pub fn new(seed: u64, minutes: u64) -> Self {
-        Self { seed, minutes, load: true, lossy: false, filtered: false }
+        Self { seed, minutes, load: true, lossy: false }
     }
 
     fn steps(&self) -> Vec<Step> {

@@ -80,10 +80,6 @@ impl Stage {
         // A disk in memory can be full without filling the machine's.
         let mesh = Mesh::joined_in_lab(&[&["--tmpfs"], link].concat(), &vec![Settings::default(); SITES])?;
         mesh.node(1).site().lab().injects_faults();
-        if plan.filtered {
-            mesh.node(1).site().lab().filter_addresses(true)?;
-            mesh.routes("tunnel")?;
-        }
         add_store(mesh.node(1))?;
         let vehicle = Vehicle::enroll(&mesh, "car")?;
         for node in &mesh.nodes {

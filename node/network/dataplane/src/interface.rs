@@ -2,7 +2,6 @@
 
 use std::io;
 use std::net::Ipv4Addr;
-use std::time::{Duration, Instant};
 
 use godwit_protocol::Address;
 use nix::ifaddrs::InterfaceAddress;
@@ -46,21 +45,10 @@ pub(super) fn own_addresses() -> Vec<Ipv4Addr> {
     interfaces.filter_map(|interface| Some(interface.address?.as_sockaddr_in()?.ip())).collect()
 }
 
-/// Whether this machine is on a network with the address, so that it can be a next hop.
+/// Whether this machine is on a network with the address.
 #[must_use]
 pub fn is_neighbour(address: Ipv4Addr) -> bool {
-    !interfaces_to(address).is_empty()
-}
-
-/// As [`is_neighbour`], for many addresses: it asks the kernel at most once a second.
-#[derive(Debug, Default)]
-pub struct LocalNetworks(Option<(Instant, Vec<LocalNetwork>)>);
-
-impl LocalNetworks {
-    pub fn holds(&mut self, address: Ipv4Addr) -> bool {
-        self.0.take_if(|(asked, _)| asked.elapsed() >= Duration::from_secs(1));
-        self.0.get_or_insert_with(|| (Instant::now(), local_networks())).1.iter().any(|network| network.holds(address))
-    }
+    local_networks().iter().any(|network| network.holds(address))
 }
 
 #[derive(Debug)]
@@ -87,11 +75,6 @@ pub(super) fn local_networks() -> Vec<LocalNetwork> {
         has_arp.then_some(LocalNetwork { interface: interface.interface_name, own, mask, flags: interface.flags })
     };
     nix::ifaddrs::getifaddrs().into_iter().flatten().filter_map(network).collect()
-}
-
-/// The names of the interfaces by which this machine is on a network with the address.
-pub(super) fn interfaces_to(address: Ipv4Addr) -> Vec<String> {
-    local_networks().into_iter().filter(|network| network.holds(address)).map(|network| network.interface).collect()
 }
 
 #[cfg(test)]

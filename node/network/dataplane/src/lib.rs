@@ -5,8 +5,7 @@
 //! A blackhole route lies behind that route, so that no sender gets an answer if this process dies: a reset or a host-unreachable
 //! could close the connections that must survive.
 //!
-//! A site on a directly connected network is the next hop for its containers. Packets for other sites go through the [`tunnel`],
-//! and so do the replies to connections that came through it (`reply_routing`).
+//! Packets for other sites go through the [`tunnel`], and so do the replies to connections that came through it (`reply_routing`).
 //!
 //! Frames between containers on one bridge would bypass these routes. The bridge therefore passes them up to this host, which routes
 //! them, so that neighbours do not reach a container that is frozen or waits for its restore either.
@@ -43,7 +42,6 @@ pub mod outgoing;
 pub mod packet_buffer;
 mod port;
 mod port_forward;
-pub mod probe;
 pub mod publish;
 mod range;
 mod reply_routing;
@@ -73,7 +71,6 @@ use std::time::Instant;
 pub use error::Error;
 use futures::TryStreamExt;
 use godwit_protocol::Address;
-pub use interface::LocalNetworks;
 pub use interface::{BRIDGE, is_neighbour, mac};
 use netlink::{METRIC_DEVICE, METRIC_PERSISTENT, PROTOCOL, host_route, remove, replace};
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, socket};
@@ -103,8 +100,6 @@ const GATEWAY_PORTS: [(&str, u16); 3] = [("udp", godwit_dns::PORT), ("tcp", godw
 pub enum NextHop {
     /// To the bridge: it runs here.
     Here,
-    /// To another site, which is on a network of this one's.
-    Via(Ipv4Addr),
     /// To another site, inside the mesh's connections.
     Tunnel,
     /// Nowhere, without an answer: they wait for another way.
@@ -177,12 +172,12 @@ impl Routes {
         })
     }
 
-    /// Has packets for sites that are no next hops go through the tunnel. If there can be none, they are dropped.
+    /// Has packets for other sites go through the tunnel. If there can be none, they are dropped.
     pub async fn with_tunnel(mut self, tunnel: &Tunnel) -> Self {
         match self.open_tunnel(tunnel).await {
             Ok((device, forwards)) => (self.tunnel, self.forwards) = (Some(device), forwards),
             Err(error) => {
-                tracing::warn!(%error, "cannot open the tunnel: containers on other networks are unreachable")
+                tracing::warn!(%error, "cannot open the tunnel: containers at other sites are unreachable")
             }
         }
         self
@@ -301,8 +296,7 @@ impl Routes {
     /// Sends packets for an address that way from now on, first those that have waited for it.
     ///
     /// # Errors
-    /// [`Error::Route`] for an address outside the range, a site that is not on a network of this one's, or without the
-    /// permission.
+    /// [`Error::Route`] for an address outside the range, or without the permission.
     pub async fn set(&self, address: Address, next_hop: NextHop) -> Result<(), Error> {
         self.set_by(address, move || next_hop).await
     }
@@ -315,33 +309,21 @@ impl Routes {
         }
         let mut buffer = self.buffer.lock().await;
         let next_hop = next_hop();
-        let is_away = matches!(next_hop, NextHop::Via(_) | NextHop::Tunnel);
-        // The route for marked packets comes first and goes last: without it they would take the direct route.
-        let marked = match self.tunnel.filter(|_| is_away) {
-            Some(device) => reply_routing::add_route(&self.handle, address, device).await,
-            None => Ok(()),
-        };
-        let set = match next_hop {
-            NextHop::Here => self.remove(host_route(address, METRIC_PERSISTENT)).await,
-            NextHop::Via(site) => {
-                sysctl::disable_redirects(site);
-                self.replace(host_route(address, METRIC_PERSISTENT).gateway(site)).await
-            }
-            NextHop::Nowhere | NextHop::Tunnel => {
-                self.replace(host_route(address, METRIC_PERSISTENT).kind(RouteType::BlackHole)).await
-            }
-        };
-        set.map_err(|error| failed(error.to_string()))?;
         let passing = match (next_hop, self.tunnel) {
             (NextHop::Nowhere, _) => self.wait(&mut buffer, address).await,
             (NextHop::Tunnel, Some(device)) => {
                 self.replace(host_route(address, METRIC_DEVICE).output_interface(device)).await
             }
-            _ => self.remove(host_route(address, METRIC_DEVICE)).await,
+            _ => Ok(()),
         };
-        passing.and(marked).map_err(|error| failed(error.to_string()))?;
-        if self.tunnel.is_some() && !is_away {
-            reply_routing::remove_route(&self.handle, address).await.map_err(|error| failed(error.to_string()))?;
+        // The blackhole comes after the route in front of it, and goes before it, so that it drops no packet meanwhile.
+        let lasting = match next_hop {
+            NextHop::Here => self.remove(host_route(address, METRIC_PERSISTENT)).await,
+            _ => self.replace(host_route(address, METRIC_PERSISTENT).kind(RouteType::BlackHole)).await,
+        };
+        passing.and(lasting).map_err(|error| failed(error.to_string()))?;
+        if next_hop == NextHop::Here || (next_hop, self.tunnel) == (NextHop::Tunnel, None) {
+            self.remove(host_route(address, METRIC_DEVICE)).await.map_err(|error| failed(error.to_string()))?;
         }
         if let Err(error) = self.set_ipv6_route(address, next_hop, &buffer).await {
             tracing::warn!(%address, %error, "cannot set the container's IPv6 route");
@@ -354,7 +336,7 @@ impl Routes {
         }
         match next_hop {
             NextHop::Here => self.release_outgoing(address).await,
-            NextHop::Via(_) | NextHop::Tunnel => self.drop_outgoing(address).await,
+            NextHop::Tunnel => self.drop_outgoing(address).await,
             NextHop::Nowhere => {}
         }
         if let BufferState::Here(hold) = &*buffer
@@ -372,7 +354,7 @@ impl Routes {
         if next_hop == NextHop::Here {
             warn_if_failed(address, self.forwards.close(address).await);
         }
-        if is_away {
+        if next_hop == NextHop::Tunnel {
             self.answer_for(address);
         }
         Ok(())
@@ -396,15 +378,14 @@ impl Routes {
         look().await.0.into_iter().map(Address).collect()
     }
 
-    /// Sends packets for its IPv6 address that way. Next hops are known by their IPv4 addresses only: to all other sites they go
-    /// through the tunnel.
+    /// Sends packets for its IPv6 address that way.
     async fn set_ipv6_route(&self, address: Address, next_hop: NextHop, buffer: &BufferState) -> io::Result<()> {
         if !ipv6::is_enabled() {
             return Ok(());
         }
         let device = match (next_hop, buffer) {
             (NextHop::Nowhere, BufferState::Here(hold)) => Some(hold.index()?),
-            (NextHop::Via(_) | NextHop::Tunnel, _) => self.tunnel,
+            (NextHop::Tunnel, _) => self.tunnel,
             _ => None,
         };
         let led = ipv6::set_route(&self.handle, self.range.to_ipv6(address.0), next_hop == NextHop::Here, device).await;
@@ -485,7 +466,6 @@ fn parse_host_route(route: &RouteMessage, range: Range, tunnel: Option<u32>) -> 
     for attribute in &route.attributes {
         match attribute {
             RouteAttribute::Destination(RouteAddress::Inet(address)) => to = Some(*address),
-            RouteAttribute::Gateway(RouteAddress::Inet(address)) => next_hop = NextHop::Via(*address),
             RouteAttribute::Oif(index) => device = Some(*index),
             RouteAttribute::Priority(METRIC_DEVICE) => passing = true,
             _ => {}
@@ -515,7 +495,6 @@ async fn accept_any_source(handle: &Handle, range: Range, name: &str, index: u32
 mod tests {
     use std::net::IpAddr;
     use std::net::SocketAddr;
-    use std::path::Path;
     use std::time::Duration;
 
     use super::iptables::masquerade;
@@ -531,62 +510,58 @@ mod tests {
 
     /// As root: in a network namespace of its own.
     #[test]
-    fn nobody_is_told_to_do_without_this_site_on_the_way_to_its_neighbours() {
-        // This thread becomes the site.
-        std::thread::spawn(|| {
-            nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).expect("root may make a network namespace");
-            ip("link add c0 type veth peer name c1");
-            ip("link set c0 up");
-            ip("link set c1 up");
-            ip("addr add 192.0.2.1/24 dev c0 label c0:site");
-            let redirects = "net/ipv4/conf/c0/send_redirects";
-            sysctl::set(redirects, "1").expect("it is this namespace's own");
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-            runtime.block_on(async {
-                let routes = Routes::open(RANGE).expect("netlink");
-                let next_hop = NextHop::Via(Ipv4Addr::new(192, 0, 2, 2));
-                routes.set(Address(Ipv4Addr::new(10, 50, 0, 2)), next_hop).await.expect("routed");
-            });
-            let found = std::fs::read_to_string(Path::new("/proc/sys").join(redirects)).expect("it is there");
-            assert_eq!(found.trim(), "0");
-        })
-        .join()
-        .expect("as promised");
-    }
-
-    /// On the direct route, the next site would answer the client itself, untranslated. As root: in a network namespace of its own.
-    #[test]
-    fn a_translated_packet_is_held_or_tunnelled_at_each_step_of_a_change_of_route() {
+    fn the_direct_routes_of_an_earlier_release_give_way_to_the_tunnel() {
         std::thread::spawn(|| {
             become_site();
             ip("link add c0 type veth peer name c1");
             ip("link set c0 up");
             ip("link set c1 up");
             ip("addr add 192.0.2.1/24 dev c0");
+            ip("route add 10.50.0.2 via 192.0.2.2 metric 100 proto 103");
+            ip("route add blackhole 10.50.0.2 table 103 metric 100 proto 103");
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+            runtime.block_on(async {
+                let (tunnel, _leaving) = Tunnel::new();
+                let routes = Routes::open(RANGE).expect("netlink").with_tunnel(&tunnel).await;
+                routes.set(Address(Ipv4Addr::new(10, 50, 0, 2)), NextHop::Tunnel).await.expect("routed");
+                let listed =
+                    std::process::Command::new("ip").args(["route", "show", "table", "all", "10.50.0.2"]).output();
+                let listed = String::from_utf8(listed.expect("iproute2 is there").stdout).expect("text");
+                assert!(!listed.contains("via") && !listed.contains("table 103"), "{listed}");
+                assert!(listed.contains(tunnel::DEVICE) && listed.contains("blackhole"), "{listed}");
+            });
+        })
+        .join()
+        .expect("as promised");
+    }
+
+    /// As root: in a network namespace of its own.
+    #[test]
+    fn a_packet_has_a_route_at_each_step_of_a_change_of_route() {
+        std::thread::spawn(|| {
+            become_site();
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
             runtime.block_on(async {
                 let (tunnel, _leaving) = Tunnel::new();
                 let routes = Routes::open(RANGE).expect("netlink").with_tunnel(&tunnel).await;
                 let address = Address(Ipv4Addr::new(10, 50, 0, 2));
-                routes.set(address, NextHop::Nowhere).await.expect("held");
-                let lookup = ["route", "get", "10.50.0.2", "mark", &reply_routing::MARK.to_string()];
-                let mut change = std::pin::pin!(routes.set(address, NextHop::Via(Ipv4Addr::new(192, 0, 2, 2))));
+                let mut changes = std::pin::pin!(async {
+                    for next_hop in [NextHop::Nowhere, NextHop::Tunnel, NextHop::Here, NextHop::Tunnel] {
+                        routes.set(address, next_hop).await.expect("routed");
+                    }
+                });
                 let mut devices = Vec::new();
                 // Each netlink request takes one poll.
                 let watched = std::future::poll_fn(|context| {
-                    let found = std::process::Command::new("ip").args(lookup).output().expect("iproute2 is there");
-                    devices.push(
-                        String::from_utf8_lossy(&found.stdout)
-                            .split(' ')
-                            .skip_while(|it| *it != "dev")
-                            .nth(1)
-                            .map(str::to_owned),
-                    );
-                    change.as_mut().poll(context)
+                    let found = std::process::Command::new("ip").args(["route", "get", "10.50.0.2"]).output();
+                    let found = String::from_utf8(found.expect("iproute2 is there").stdout).expect("text");
+                    devices.push(found.split(' ').skip_while(|it| *it != "dev").nth(1).map(str::to_owned));
+                    changes.as_mut().poll(context)
                 });
-                watched.await.expect("routed");
+                watched.await;
                 devices.dedup();
-                assert_eq!(devices, [packet_buffer::DEVICE, tunnel::DEVICE].map(|name| Some(name.to_owned())));
+                let expected = [BRIDGE, packet_buffer::DEVICE, tunnel::DEVICE, BRIDGE, tunnel::DEVICE];
+                assert_eq!(devices, expected.map(|name| Some(name.to_owned())));
             });
         })
         .join()

@@ -248,11 +248,11 @@ mod tests {
             runtime.block_on(async {
                 let (tunnel, _outgoing) = Tunnel::new();
                 let routes = Routes::open(RANGE).unwrap().with_tunnel(&tunnel).await;
-                let next_hops = [NextHop::Tunnel, NextHop::Nowhere, NextHop::Via(Ipv4Addr::new(10, 50, 0, 9))];
+                let next_hops = [NextHop::Tunnel, NextHop::Nowhere];
                 for (number, next_hop) in (2..).zip(next_hops) {
                     routes.set(Address(Ipv4Addr::new(10, 50, 0, number)), next_hop).await.unwrap();
                 }
-                let ours = ["proto 103", "10.50.0.2", "10.50.0.4", "fd00:67::a32:3", "lookup 103"];
+                let ours = ["proto 103", "10.50.0.2", "10.50.0.3", "fd00:67::a32:3", "lookup 103"];
                 let before = routes_and_rules();
                 assert!(ours.iter().all(|ours| before.contains(ours)), "{before}");
                 let flushed = session(None, async |handle| {

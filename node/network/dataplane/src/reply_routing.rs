@@ -5,23 +5,20 @@
 //! be able to undo its NAT. The mark is in the kernel, so it survives while this process is down; replies are then dropped, and
 //! retransmitted.
 //!
-//! For the same reason, packets that a site translates for a container that has left use the tunnel even to a next hop. If a migrated
-//! container sends first on an existing connection, only its previous site knows the route, so the packets go there until the peer
-//! has sent one to this site. If one of them comes back, the container has returned to the site that knows the route.
+//! If a migrated container sends first on an existing connection, only its previous site knows the route, so the packets go there
+//! until the peer has sent one to this site. If one of them comes back, the container has returned to the site that knows the route.
 //!
 //! Invariant: the tunnel admits new connections only to containers.
 
 use std::net::IpAddr;
 
-use godwit_protocol::Address;
+use futures::TryStreamExt;
 use rtnetlink::Handle;
 use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::packet_route::route::RouteType;
 
 use super::interface::BRIDGE;
-use super::netlink::{
-    METRIC_DEVICE, METRIC_PERSISTENT, add_mark_rule, add_rule, default_route, host_route, remove, replace,
-};
+use super::netlink::{METRIC_DEVICE, METRIC_PERSISTENT, PROTOCOL, add_mark_rule, add_rule, default_route, replace};
 use super::range::Range;
 use super::{ipv6, nft, outgoing, packet_buffer, syn_hold, tunnel};
 use crate::Error;
@@ -41,7 +38,7 @@ pub async fn open(handle: &Handle, range: Range, device: u32) -> Result<(), Erro
         let failed = |error: rtnetlink::Error| Error::Network(format!("add the routes into the tunnel: {error}"));
         let all = || default_route(family, TABLE);
         let here = all().destination_prefix(network, prefix).map_err(|error| Error::Network(error.to_string()))?;
-        // Containers that are here are found as always.
+        // Containers are found as always.
         let routes = [
             here.kind(RouteType::Throw),
             all().priority(METRIC_PERSISTENT).kind(RouteType::BlackHole),
@@ -57,25 +54,24 @@ pub async fn open(handle: &Handle, range: Range, device: u32) -> Result<(), Erro
             add_rule(rule, MARK | syn_hold::MARK).await.map_err(failed)?;
         }
     }
+    remove_host_routes(handle).await.map_err(|error| Error::Network(format!("remove old routes: {error}")))
+}
+
+/// Deletes the routes for single containers that 0.4.0 had in this table.
+async fn remove_host_routes(handle: &Handle) -> Result<(), rtnetlink::Error> {
+    let routes: Vec<_> =
+        handle.route().get(default_route(AddressFamily::Inet, TABLE).build()).execute().try_collect().await?;
+    for route in routes {
+        let header = &route.header;
+        if (header.protocol, u32::from(header.table), header.destination_prefix_length) == (PROTOCOL, TABLE, 32) {
+            handle.route().del(route).execute().await?;
+        }
+    }
     Ok(())
 }
 
-/// Routes the marked packets for a container elsewhere into this device. The blackhole route behind it comes second, and drops none.
-pub(crate) async fn add_route(handle: &Handle, address: Address, device: u32) -> Result<(), rtnetlink::Error> {
-    replace(handle, host_route(address, METRIC_DEVICE).table_id(TABLE).output_interface(device)).await?;
-    replace(handle, host_route(address, METRIC_PERSISTENT).table_id(TABLE).kind(RouteType::BlackHole)).await
-}
-
-/// Routes the marked packets for a container that is here, or waits here, like all others.
-pub(crate) async fn remove_route(handle: &Handle, address: Address) -> Result<(), rtnetlink::Error> {
-    remove(handle, host_route(address, METRIC_PERSISTENT).table_id(TABLE)).await?;
-    remove(handle, host_route(address, METRIC_DEVICE).table_id(TABLE)).await
-}
-
 /// In their order: a connection that came through the tunnel is marked; one that has found another way is no more; one that a
-/// container goes on with before anybody else has spoken is, but for a reset; what is marked goes through the tunnel, and so does
-/// what this site translates, has kept, or was sent through it, for a container that has left: on a shorter way it would look
-/// like a connection that has found another.
+/// container goes on with before anybody else has spoken is, but for a reset; what is marked goes through the tunnel.
 ///
 /// A stale entry with the same ports makes a handshake invalid, and invalid segments have no mark. The set `astray` stands in for it.
 ///
@@ -99,9 +95,6 @@ fn rules(ip: &str, range: &str) -> String {
          iifname {tunnel} {ip} daddr != {range} ct state new meta l4proto tcp ct mark & {MARK} != 0 fib saddr oifname {BRIDGE} \
          ct mark set ct mark ^ {MARK}\n\
          {ip} daddr != {range} ct mark & {MARK} != 0 {mark}\n\
-         {ip} daddr {range} ct status dnat {mark}\n\
-         {ip} daddr {range} ct status snat {mark}\n\
-         iifname {{ {hold}, {tunnel} }} {ip} daddr {range} {mark}\n\
          iifname {tunnel} {ip} daddr != {range} ct state new ct status & confirmed == 0 meta l4proto != tcp drop\n\
          iifname {tunnel} {ip} daddr != {range} ct state new tcp flags & (syn | ack) == syn drop\n\
          }}; }}\n"

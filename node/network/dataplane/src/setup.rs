@@ -6,7 +6,7 @@ use godwit_protocol::Address;
 
 use super::interface::{BRIDGE, mac, own_mac};
 use super::range::Range;
-use super::{fin_rst_filter, iptables, ipv6, nft, packet_buffer, probe, resolver, sysctl};
+use super::{fin_rst_filter, iptables, ipv6, nft, packet_buffer, resolver, sysctl};
 use crate::Error;
 
 /// What the firewall and the kernel must let through; safe to repeat. `chain` is where a site's own rules for what it forwards
@@ -35,9 +35,6 @@ pub async fn configure_host(range: Range, chain: &str) -> Result<(), Error> {
     if let Err(error) = untrack_held_packets().await {
         tracing::warn!(%error, "packets that were held during a move pass connection tracking twice");
     }
-    if let Err(error) = nft::apply(&probe_rules(range)).await {
-        tracing::debug!(%error, "the kernel may log the probes of other sites as martian packets");
-    }
     resolver::set_up(range).await;
     iptables::open(range, chain).await
 }
@@ -49,16 +46,6 @@ pub fn notrack_rules() -> String {
         "add table inet {BRIDGE}; add chain {chain} {{ type filter hook prerouting priority raw; }}; flush chain {chain}; \
          add rule {chain} iifname {} notrack",
         packet_buffer::DEVICE
-    )
-}
-
-/// Drops the [probes](probe) of other sites, of which a packet socket has got a copy by then.
-fn probe_rules(range: Range) -> String {
-    let (chain, to) = (format!("inet {BRIDGE} probes"), range.network);
-    format!(
-        "add table inet {BRIDGE}; add chain {chain} {{ type filter hook prerouting priority raw; }}; flush chain {chain}; \
-         add rule {chain} ip daddr {to} udp dport {} drop\n",
-        probe::PORT
     )
 }
 

@@ -1,9 +1,7 @@
 //! Sets kernel parameters in `/proc/sys`.
 
-use std::net::Ipv4Addr;
 use std::path::Path;
 
-use super::interface::interfaces_to;
 use crate::Error;
 
 /// Sets a kernel parameter unless it is set; in a container they may be read-only and yet right.
@@ -13,18 +11,6 @@ pub fn set(name: &str, value: &str) -> Result<(), Error> {
         return Ok(());
     }
     std::fs::write(&path, value).map_err(|e| Error::Network(format!("set {name} to {value}: {e}")))
-}
-
-/// Clients on the network that this site shares with another would be told to send there themselves, and go on with it
-/// when that site is down. An interface tells them unless its own setting and that of all forbid it.
-pub(super) fn disable_redirects(site: Ipv4Addr) {
-    for interface in interfaces_to(site) {
-        // An address can have a label: its interface's name with something behind.
-        let interface = interface.split(':').next().unwrap_or_default();
-        if let Err(error) = set(&format!("net/ipv4/conf/{interface}/send_redirects"), "0") {
-            tracing::debug!(%error, "network.redirects");
-        }
-    }
 }
 
 /// Containers that are made from now on have a table of connections of their own, as large as a machine with 8 GB has one. What

@@ -1,6 +1,6 @@
-//! A TUN device for packets to and from sites that are not on a directly connected network.
+//! A TUN device for packets to and from other sites.
 //!
-//! Routers between such sites have no routes to containers. Packets for containers there are therefore routed into this device, and
+//! Packets for containers at other sites are routed into this device, and
 //! the daemon carries them over the mesh's connections. It writes packets from other sites into the device, and the kernel forwards
 //! them like any others.
 //!
@@ -172,7 +172,7 @@ async fn read(device: Arc<AsyncDevice>, leaving: mpsc::Sender<Vec<u8>>) {
             }
             Err(error) if error.raw_os_error().is_none() => tracing::debug!(%error, "cannot segment a packet"),
             Err(error) => {
-                tracing::error!(%error, "cannot read {DEVICE}: packets for sites on other networks are dropped");
+                tracing::error!(%error, "cannot read {DEVICE}: packets for other sites are dropped");
                 return;
             }
         }
@@ -375,13 +375,10 @@ mod tests {
     fn what_came_through_the_tunnel_follows_its_container_through_it() {
         std::thread::spawn(|| {
             become_site();
-            let _site = neighbour("c0", "192.0.2.2/24", "192.0.2.1");
-            ip("addr add 192.0.2.1/24 dev c0");
             runtime().block_on(async {
                 let (tunnel, mut leaving) = Tunnel::new();
                 let routes = Routes::open(RANGE).expect("netlink").with_tunnel(&tunnel).await;
-                // Its site is a next hop.
-                routes.set(CONTAINER, NextHop::Via(Ipv4Addr::new(192, 0, 2, 2))).await.expect("routed");
+                routes.set(CONTAINER, NextHop::Tunnel).await.expect("routed");
                 let packet = datagram(Ipv4Addr::new(198, 51, 100, 2), CONTAINER.0, 7777);
                 tunnel.entrance().arrive([&packet[..]]).await;
                 let follows = async {

@@ -52,7 +52,6 @@ mod usage;
 use std::collections::{BTreeSet, HashMap};
 use std::future::Future;
 use std::io;
-use std::net::Ipv4Addr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -455,13 +454,6 @@ impl Endpoint {
     #[must_use]
     pub fn is_connected(&self, site: &SiteId) -> bool {
         self.0.peers.peer(site).is_some_and(|peer| self.0.peers.is_connected(&peer))
-    }
-
-    /// Whether a member's own address is where it is connected from, as far as is known: two sites behind different routers may
-    /// both be `192.168.1.2`.
-    #[must_use]
-    pub fn is_reached_at(&self, site: &SiteId, address: Ipv4Addr) -> bool {
-        self.0.peers.peer(site).is_some_and(|peer| self.0.peers.is_reached_at(&peer, address))
     }
 
     /// The site that relays the connection to a member; `None` if it is direct, or there is none.

@@ -5,7 +5,6 @@
 //! the table.
 
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
-use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -116,8 +115,6 @@ struct Pages {
     connected: HashMap<PeerId, Way>,
     /// The peers with an open connection, also those that have not said which mesh they are of.
     linked: HashSet<PeerId>,
-    /// From which IPv4 addresses each member is connected, or was last: its kernel goes on forwarding while it is away.
-    reached: HashMap<PeerId, Vec<Ipv4Addr>>,
     /// By whom members are relayed that cannot be dialled, as they say.
     relays: HashMap<PeerId, Vec<PeerId>>,
     /// Whether the site keeps only some connections, and dials other members on demand.
@@ -155,8 +152,7 @@ impl PeerTable {
         let mut pages = self.write();
         pages.peers = members.iter().map(|(peer, (site, _))| (*site, *peer)).collect();
         pages.members = members;
-        let Pages { members, reached, relays, announced, .. } = &mut *pages;
-        reached.retain(|peer, _| members.contains_key(peer));
+        let Pages { members, relays, announced, .. } = &mut *pages;
         // The table starts without members, and what was recalled must last until they are admitted.
         if !members.is_empty() {
             relays.retain(|peer, _| members.contains_key(peer));
@@ -411,29 +407,6 @@ impl PeerTable {
         peers.filter_map(|peer| Some(pages.members.get(peer)?.0)).collect()
     }
 
-    /// Notes at which addresses a peer is connected now, and whether through a relay. There it is at none: whoever
-    /// accepts such a connection learns the peer's name only.
-    pub fn set_reached<'a>(&self, peer: &PeerId, connections: impl Iterator<Item = (&'a Multiaddr, bool)>) {
-        let address = |(at, relayed): (&'a Multiaddr, bool)| {
-            let own = at.iter().find_map(|part| if let Protocol::Ip4(own) = part { Some(own) } else { None });
-            if relayed { Some(Ipv4Addr::UNSPECIFIED) } else { own }
-        };
-        let addresses: Vec<Ipv4Addr> = connections.filter_map(address).collect();
-        let mut pages = self.write();
-        // Connections over IPv6 say nothing of the other address.
-        if !addresses.is_empty() && pages.members.contains_key(peer) {
-            pages.reached.insert(*peer, addresses);
-        }
-    }
-
-    /// Whether a member is, or was last, connected at this address; true of one that never was connected over IPv4.
-    /// In a large mesh most never are, and may be on another network with the same range, so there it is false of them.
-    #[must_use]
-    pub fn is_reached_at(&self, peer: &PeerId, address: Ipv4Addr) -> bool {
-        let pages = self.read();
-        pages.reached.get(peer).map_or(!pages.is_bounded || address.is_loopback(), |known| known.contains(&address))
-    }
-
     /// Whether a member is connected and known to be of this mesh.
     #[must_use]
     pub fn is_connected(&self, peer: &PeerId) -> bool {
@@ -492,32 +465,5 @@ mod tests {
         let info = MemberInfo { role: Role::Member, addresses: vec!["/ip4/10.0.0.1/tcp/1".parse().unwrap()] };
         peers.set_members(&MemberSet::from([(site(1), info)]), &peer_of(&site(9)).unwrap());
         assert_eq!(peers.addresses(&peer).len(), 1 + ADDRESSES_MAX / 2);
-    }
-
-    #[test]
-    fn a_member_is_reached_where_it_is_connected_from_and_through_a_relay_nowhere() {
-        let (peers, peer) = (PeerTable::default(), peer_of(&site(1)).unwrap());
-        let info = MemberInfo { role: Role::Member, addresses: Vec::new() };
-        peers.set_members(&MemberSet::from([(site(1), info)]), &peer_of(&site(9)).unwrap());
-        let connected = |all: &[(&str, bool)]| {
-            let all: Vec<(Multiaddr, bool)> = all.iter().map(|(at, relayed)| (at.parse().unwrap(), *relayed)).collect();
-            peers.set_reached(&peer, all.iter().map(|(at, relayed)| (at, *relayed)));
-        };
-        let (own, next) = (Ipv4Addr::new(192, 168, 1, 2), Ipv4Addr::new(192, 168, 1, 3));
-        assert!(peers.is_reached_at(&peer, own), "nothing speaks against it yet");
-        let name = format!("/p2p/{peer}");
-        connected(&[(name.as_str(), true)]);
-        assert!(!peers.is_reached_at(&peer, own), "it has come through a relay");
-        connected(&[("/ip4/198.51.100.7/udp/4101/quic-v1", true)]);
-        assert!(!peers.is_reached_at(&peer, own) && !peers.is_reached_at(&peer, Ipv4Addr::new(198, 51, 100, 7)));
-
-        let (before, now) = (("/ip4/192.168.1.2/udp/4101/quic-v1", false), ("/ip4/192.168.1.3/tcp/4101", false));
-        connected(&[before, before, now]);
-        connected(&[before, now]);
-        assert!(peers.is_reached_at(&peer, own) && peers.is_reached_at(&peer, next));
-        connected(&[now]);
-        assert!(!peers.is_reached_at(&peer, own), "it has another address");
-        connected(&[("/ip6/2001:db8::2/tcp/4101", false)]);
-        assert!(peers.is_reached_at(&peer, next), "nothing speaks against it");
     }
 }

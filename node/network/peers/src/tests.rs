@@ -224,23 +224,6 @@ async fn a_site_that_was_killed_and_is_back_is_heard() {
 }
 
 #[tokio::test]
-async fn a_site_that_is_back_at_another_address_is_no_longer_at_the_old_one() {
-    let old = Ipv4Addr::new(127, 0, 0, 2);
-    let mut a = Site::start(1, MESH, QUIC).await;
-    let mut b = Site::start(2, MESH, &format!("/ip4/{old}/udp/0/quic-v1")).await;
-    admit_each_other(&[&a, &b]);
-    a.connected(site(2)).await;
-    b.connected(site(1)).await;
-    assert!(a.net.is_reached_at(&site(2), old));
-    b.net.shutdown().await;
-    a.until(|event| matches!(event, NetEvent::Disconnected(who) if who == site(2)).then_some(())).await;
-    b = Site::start(2, MESH, QUIC).await;
-    admit_each_other(&[&a, &b]);
-    a.connected(site(2)).await;
-    assert!(!a.net.is_reached_at(&site(2), old));
-}
-
-#[tokio::test]
 async fn bad_gossip_is_refused_by_name_and_not_delivered() {
     let (a, mut b) = pair(TCP).await;
     publish(&a, Kind::Record, vec![1, 2, 3]).await;

@@ -1,12 +1,10 @@
-//! Routes each container's address to the site that owns it: by a kernel route if that site can be a next hop, and
-//! otherwise through the [tunnel](overlay). Clients' addresses are always routed into the tunnel.
+//! Routes the address of each container at another site, and of each client, into the [tunnel](overlay).
 //!
 //! The name of this crate begins with the daemon's, so that a log filter on the daemon covers it.
 
 pub mod address;
 mod attempts;
 pub mod balancing;
-mod direct;
 pub mod names;
 pub mod networks;
 pub mod notices;
@@ -24,18 +22,16 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-pub use direct::DirectRoutes;
-use godwit_api::view::RouteView;
 use godwit_containers::NextHop;
 use godwit_containers::traits::NetworkOps;
-use godwit_dataplane::LocalNetworks;
+use godwit_dataplane::lan;
 use godwit_os::file::WriteOptions;
 use godwit_protocol::{Address, ClientId, ContainerId, OfferId, SiteId};
 use overlay::Packets;
 use queue::RouteChange::{self, Refresh, Set, Withdraw};
 use queue::RouteQueue;
 use tokio::sync::mpsc;
-use tracing::{info, warn};
+use tracing::warn;
 
 /// The most container routes that one periodic refresh reinstalls. Each takes a few tenths of a millisecond.
 const AGAIN_MAX: usize = 16;
@@ -47,7 +43,8 @@ const AGAIN: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub struct Routes {
     me: SiteId,
-    sites: BTreeMap<SiteId, NextHop>,
+    /// The address that each site has announced.
+    sites: BTreeMap<SiteId, Address>,
     containers: BTreeMap<ContainerId, (Address, SiteId)>,
     clients: BTreeMap<ClientId, Address>,
     attempts: BTreeMap<OfferId, attempts::OpenAttempt>,
@@ -64,22 +61,14 @@ pub struct Routes {
     /// The ordered channel to the task that sets routes. The last change for an address wins.
     wishes: mpsc::UnboundedSender<RouteChange>,
     packets: Packets,
-    networks: LocalNetworks,
-    direct: DirectRoutes,
 }
 
 impl Routes {
     /// Sets routes through the runtime. The containers' origins are stored in the file `kept`.
-    pub fn new(
-        me: SiteId,
-        runtime: Arc<dyn NetworkOps>,
-        packets: Packets,
-        direct: DirectRoutes,
-        kept: PathBuf,
-    ) -> Self {
+    pub fn new(me: SiteId, runtime: Arc<dyn NetworkOps>, packets: Packets, kept: PathBuf) -> Self {
         let (wishes, changes) = mpsc::unbounded_channel();
         tokio::spawn(RouteQueue::new(changes).apply(runtime));
-        Self { direct, ..Self::wishing(me, wishes, packets, kept) }
+        Self::wishing(me, wishes, packets, kept)
     }
 
     fn wishing(me: SiteId, wishes: mpsc::UnboundedSender<RouteChange>, packets: Packets, kept: PathBuf) -> Self {
@@ -103,51 +92,17 @@ impl Routes {
             is_stale: false,
             wishes,
             packets,
-            networks: LocalNetworks::default(),
-            direct: DirectRoutes::default(),
         }
     }
 
-    /// Probes a site that has just been heard, and returns its next hop unless the probe is the first. `is_reached` says whether it
-    /// is connected from its announced address.
-    pub fn probe(&mut self, site: SiteId, address: Address, is_reached: bool) -> Option<NextHop> {
-        if is_reached && self.networks.holds(address.0) {
-            return self.direct.heard(site, address.0);
-        }
-        self.direct.forget(&site);
-        Some(NextHop::Tunnel)
+    /// Records the address that a site has announced. A container's [LAN address](lan) is handed over to it.
+    pub fn site_at(&mut self, site: SiteId, address: Address) {
+        self.sites.insert(site, address);
     }
 
-    /// Sets whether the packets of a site that is connected from a neighbouring address must take the tunnel in both directions.
-    pub fn require_tunnel(&mut self, address: Address, is_required: bool) {
-        self.direct.ignore(address.0, is_required && self.networks.holds(address.0));
-    }
-
-    /// The next hops that probes have decided since the last call.
-    pub fn probed(&mut self) -> Vec<(SiteId, NextHop)> {
-        self.direct.results()
-    }
-
-    /// Sets a site's next hop. A container that `is_awaited` here keeps its route, which may be holding its packets for the restore.
-    pub fn site_at(&mut self, site: SiteId, way: NextHop, is_awaited: impl Fn(&ContainerId) -> bool) {
-        if self.sites.insert(site, way) == Some(way) {
-            return;
-        }
-        info!(site = %site.short(), ?way, "next hop for a site's containers");
-        let there: Vec<ContainerId> = self
-            .containers
-            .iter()
-            .filter(|(id, (_, owner))| *owner == site && !is_awaited(id))
-            .map(|(id, _)| *id)
-            .collect();
-        for container in there {
-            self.route_to_owner(container, Set);
-        }
-    }
-
-    /// Reinstalls a few routes to other sites, if a refresh is due. The kernel drops routes over a link that went down, network
-    /// managers remove foreign routes, and a recreated bridge has no proxy ARP entries. Skips containers for which `moves` is
-    /// true, since their packets may be buffered here. Also saves changed origins, which keeps that write out of the downtime.
+    /// Reinstalls a few routes to other sites, if a refresh is due. Network managers remove foreign routes, and a recreated bridge has
+    /// no proxy ARP entries. Skips containers for which `moves` is true, since their packets may be buffered here. Also saves changed
+    /// origins, which keeps that write out of the downtime.
     pub fn set_again(&mut self, now: Instant, moves: impl Fn(&ContainerId) -> bool) {
         let last = match self.again {
             Some((before, _)) if now.duration_since(before) < AGAIN => return,
@@ -157,7 +112,7 @@ impl Routes {
         if std::mem::take(&mut self.is_stale) {
             self.keep_origins();
         }
-        let next = in_turn(&self.containers, last, |id, owner| self.sites.contains_key(owner) && !moves(id));
+        let next = in_turn(&self.containers, last, |id, owner| *owner != self.me && !moves(id));
         for container in &next {
             self.route_to_owner(*container, Refresh);
         }
@@ -182,19 +137,26 @@ impl Routes {
         }
     }
 
-    /// Whether a site's containers are reached directly or through the tunnel. `None` until the site's address is known.
-    pub fn to(&self, site: &SiteId) -> Option<RouteView> {
-        self.sites.get(site).map(|way| if *way == NextHop::Tunnel { RouteView::Tunnel } else { RouteView::Direct })
-    }
-
-    /// Adds a container that is in the ledger at startup. Its previous site is `origin`, or else the saved one.
-    pub fn found(&mut self, container: ContainerId, address: Address, owner: SiteId, origin: Option<SiteId>) {
+    /// Adds a container that is in the ledger at startup. Its previous site is `origin`, or else the saved one. A container that
+    /// `is_awaited` here keeps its route, because its copy here may be restored or run already.
+    pub fn found(
+        &mut self,
+        container: ContainerId,
+        address: Address,
+        owner: SiteId,
+        origin: Option<SiteId>,
+        is_awaited: bool,
+    ) {
         if let Some(origin) = origin.or_else(|| self.origins.get(&container).copied()) {
             self.origins.insert(container, origin);
             self.packets.container_at(address, origin);
             self.packets.container_at(address, self.me);
         }
-        self.container_at(container, address, owner);
+        self.containers.insert(container, (address, owner));
+        self.packets.container_at(address, owner);
+        if !is_awaited {
+            self.route_to_owner(container, Set);
+        }
     }
 
     /// Records a container's owner, and routes the container's address there.
@@ -216,9 +178,6 @@ impl Routes {
             self.wish(Withdraw(address));
             self.origins.insert(container, before);
             self.is_stale = true;
-        } else if before == self.me && !self.sites.contains_key(&owner) {
-            // The new owner's next hop is not known yet, but the address must stop being local.
-            self.wish(Set(address, NextHop::Tunnel));
         } else {
             self.route_to_owner(container, Set);
         }
@@ -230,19 +189,15 @@ impl Routes {
         self.is_stale |= self.origins.remove(&container).is_some();
         self.packets.gone(address);
         self.container_at(container, address, owner);
-        if owner != self.me && !self.sites.contains_key(&owner) {
-            self.wish(Set(address, NextHop::Tunnel));
-        }
     }
 
     /// Replaces a site's id in all routing state, after a key rotation.
     pub fn renamed(&mut self, old: SiteId, new: SiteId) {
         let owners = self.containers.values_mut().map(|(_, owner)| owner);
         owners.chain(self.origins.values_mut()).filter(|site| **site == old).for_each(|site| *site = new);
-        if let Some(way) = self.sites.remove(&old) {
-            self.sites.insert(new, way);
+        if let Some(address) = self.sites.remove(&old) {
+            self.sites.insert(new, address);
         }
-        self.direct.forget(&old);
         self.packets.renamed(old, new);
         self.is_stale = true;
     }
@@ -271,13 +226,14 @@ impl Routes {
         }
     }
 
-    /// Queues the route to a container's owner, unless the owner's next hop is still unknown.
+    /// Queues the route to a container's owner.
     fn route_to_owner(&self, container: ContainerId, change: fn(Address, NextHop) -> RouteChange) {
         let Some((address, owner)) = self.containers.get(&container) else { return };
-        let way = if *owner == self.me { Some(NextHop::Here) } else { self.sites.get(owner).copied() };
-        if let Some(way) = way {
-            self.wish(change(*address, way));
+        if *owner == self.me {
+            return self.wish(change(*address, NextHop::Here));
         }
+        lan::set_next_owner(*address, self.sites.get(owner).map(|site| site.0));
+        self.wish(change(*address, NextHop::Tunnel));
     }
 
     fn wish(&self, change: RouteChange) {
@@ -341,17 +297,13 @@ mod tests {
         assert_eq!(wished(), Some(Set(address(2), NextHop::Here)));
         routes.moved(id(2), NEXT);
         assert_eq!(wished(), Some(Set(address(2), NextHop::Tunnel)));
-        let near = NextHop::Via([192, 0, 2, 2].into());
-        routes.site_at(NEXT, near, |_| false);
-        assert_eq!(wished(), Some(Set(address(2), near)), "it turns out to be a neighbour");
     }
 
     #[test]
-    fn a_source_that_is_first_heard_during_a_restore_does_not_end_the_hold_of_its_packets() {
+    fn a_starting_site_routes_all_containers_but_an_arriving_one_without_waiting_for_gossip() {
         let data = tempfile::tempdir().unwrap();
         let (mut routes, mut wishes) = routes(data.path());
-        [2, 3].into_iter().for_each(|number| routes.found(id(number), address(number), FIRST, None));
-        routes.site_at(FIRST, NextHop::Tunnel, |container| *container == id(2));
+        [2, 3].into_iter().for_each(|number| routes.found(id(number), address(number), FIRST, None, number == 2));
         assert_eq!([wishes.try_recv().ok(), wishes.try_recv().ok()], [Some(Set(address(3), NextHop::Tunnel)), None]);
     }
 
@@ -370,9 +322,9 @@ mod tests {
         before.set_again(Instant::now(), |_| false);
 
         let (mut after, mut wishes) = routes(data.path());
-        after.found(id(3), address(3), NEXT, None);
-        assert!(wishes.try_recv().is_err(), "it is not here");
-        after.found(id(4), address(4), ME, None);
+        after.found(id(3), address(3), NEXT, None, false);
+        assert_eq!(wishes.try_recv(), Ok(Set(address(3), NextHop::Tunnel)), "it is not here");
+        after.found(id(4), address(4), ME, None, false);
         assert_eq!([3, 4].map(|number| after.packets.asked(address(number))), [Some(FIRST); 2]);
         assert!(!after.origins.contains_key(&id(2)), "it is gone");
     }
@@ -399,7 +351,7 @@ mod tests {
         before.set_again(Instant::now(), |_| false);
 
         let (mut after, _wishes) = routes(data.path());
-        after.found(id(2), address(2), ME, None);
+        after.found(id(2), address(2), ME, None, false);
         assert_eq!(after.packets.asked(address(2)), Some(NEXT), "after a restart, too");
     }
 
@@ -422,7 +374,6 @@ mod tests {
     fn a_route_through_the_tunnel_is_set_again_too() {
         let data = tempfile::tempdir().unwrap();
         let (mut routes, mut wishes) = routes(data.path());
-        routes.site_at(NEXT, NextHop::Tunnel, |_| false);
         routes.container_at(id(2), address(2), NEXT);
         for change in [Set, Refresh] {
             assert_eq!(wishes.try_recv(), Ok(change(address(2), NextHop::Tunnel)));
@@ -436,7 +387,6 @@ mod tests {
         let (mut routes, mut wishes) = routes(data.path());
         for number in 2..50 {
             let site = SiteId([number; 32]);
-            routes.site_at(site, NextHop::Via([192, 0, 2, number].into()), |_| false);
             routes.container_at(id(number), address(number), site);
         }
         let mut set = || std::iter::from_fn(|| wishes.try_recv().ok()).count();
@@ -470,7 +420,6 @@ mod tests {
     fn a_route_that_still_waits_is_not_set_once_its_container_has_moved() {
         let data = tempfile::tempdir().unwrap();
         let (mut routes, changes) = routes(data.path());
-        routes.site_at(FIRST, NextHop::Tunnel, |_| false);
         (2..5).for_each(|number| routes.container_at(id(number), address(number), FIRST));
         routes.set_again(Instant::now(), |_| false);
         routes.moved(id(2), ME);
@@ -486,8 +435,6 @@ mod tests {
         let (mut routes, changes) = routes(data.path());
         let mut queue = RouteQueue::new(changes);
         let mut set = || std::iter::from_fn(|| queue.pop()).map(|(address, _)| address).collect::<Vec<_>>();
-        routes.site_at(FIRST, NextHop::Tunnel, |_| false);
-        routes.site_at(NEXT, NextHop::Via([192, 0, 2, 2].into()), |_| false);
         (2..5).for_each(|number| routes.container_at(id(number), address(number), FIRST));
         routes.container_at(id(5), address(5), ME);
         assert_eq!(set(), [2, 3, 4, 5].map(address));

@@ -50,12 +50,6 @@ pub const KEYS: &[Key] = &[
          \"auto\" to have peers probe them. Other members relay for an unreachable site.",
     ),
     key(
-        "force_tunnel",
-        "false",
-        "Whether containers' packets to and from this site always take the encrypted tunnel. Otherwise they take a direct \
-         route to a site on the same network while a probe with a container's address passes.",
-    ),
-    key(
         "relay_mbit",
         "200",
         "Bandwidth limit for relaying between members that cannot reach each other, in Mbit/s, 0 to 100000. 0 \

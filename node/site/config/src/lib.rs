@@ -131,8 +131,6 @@ pub struct Config {
     pub return_after_drain: bool,
     /// The baseline of the containers that start here and name none.
     pub baseline: godwit_options::BaselineChoice,
-    /// Whether containers' packets never take a direct route.
-    pub force_tunnel: bool,
     /// The limit of all transfers together, in bytes a second.
     pub transfer_limit: Option<NonZeroU64>,
     /// Whether the site measures the links from other sites before any transfer has.
@@ -330,7 +328,6 @@ impl Config {
             one_way_moves: layers.get("one_way_moves", parse::boolean)?,
             return_after_drain: layers.get("return_after_drain", parse::boolean)?,
             baseline: layers.get("baseline", parse::baseline)?,
-            force_tunnel: layers.get("force_tunnel", parse::boolean)?,
             transfer_limit: NonZeroU64::new(layers.get("transfer_mbit", parse::integer(0_u64, 100_000))? * 125_000),
             link_probes: layers.get("link_probes", parse::boolean)?,
             criu: layers.get("criu", parse::auto_or_path)?.unwrap_or_else(default_criu),

@@ -26,6 +26,7 @@ const REMOVED: &[Removed] = &[
         "a vehicle reads only its own containers; upgrade a godwit-client that asks for more",
     ),
     removed("default_limits", "fixed", "a container has only the limits that it names, as by `--memory`"),
+    removed("force_tunnel", "false", "all packets between sites take the encrypted tunnel"),
     removed("other_operators", "all", "another operator's containers need an agreement; see `godwit hosting --help`"),
     removed("prefix_guest_labels", "false", "the labels of other clusters' Pods get the prefix `guest.godwit.io`"),
     removed("set_aside_keep_s", ANY, "set-aside data stays until `godwit aside rm`"),
@@ -34,7 +35,7 @@ const REMOVED: &[Removed] = &[
         "false",
         "`apply` refuses a key that it cannot honour, unless `--accept-losses` is given",
     ),
-    removed("tunnel_between_operators", "false", "packets for another operator's site take the encrypted tunnel"),
+    removed("tunnel_between_operators", "false", "all packets between sites take the encrypted tunnel"),
     removed("verify_checkpoints", "none", "the checkpoints of other operators' sites are verified"),
 ];
 

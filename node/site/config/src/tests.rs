@@ -173,7 +173,6 @@ fn every_bad_value_is_refused_by_the_name_of_its_key() {
         ("one_way_moves", "3"),
         ("return_after_drain", "3"),
         ("baseline", "3"),
-        ("force_tunnel", "3"),
         ("criu", "'bin/criu'"),
         ("ready_timeout_ms", "0"),
         ("yield_timeout_ms", "0"),

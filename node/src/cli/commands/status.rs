@@ -166,7 +166,6 @@ pub(in crate::cli) fn sites_table(sites: &[SiteView], layout: Layout) -> String 
             state(site),
             of(|c| c.address.to_string()),
             of(|c| or_dash(Some(c.network.clone()))),
-            or_dash(site.route.map(|route| format!("{route:?}").to_lowercase())),
             of(|c| format!("{} / {}", milli(c.cpu_m.used), milli(c.cpu_m.total))),
             of(|c| format!("{} / {}", bytes(Bytes(c.memory_bytes.used)), bytes(Bytes(c.memory_bytes.total)))),
             of(|c| {
@@ -198,7 +197,6 @@ pub(in crate::cli) fn sites_table(sites: &[SiteView], layout: Layout) -> String 
         "STATE",
         "ADDRESS",
         "NETWORK",
-        "ROUTE",
         ">CPU",
         ">MEMORY",
         ">MEM %",

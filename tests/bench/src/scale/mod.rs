@@ -114,7 +114,7 @@ impl Started {
         let rules: &[&str] = if baseline.is_some() { &["--rules", "5"] } else { &[] };
         let mut mesh = large::found(dir, validators, sites, &guests, &[&["--network", RANGE], rules].concat())?;
         for (number, node) in (1..).zip(&mut mesh.nodes) {
-            // Sites of one network probe their direct routes, and on loopback every site would answer each probe.
+            // Sites of 0.4.0 on one network probe their direct routes, and on loopback every site would answer each probe.
             node.run_with(Settings::default().with("address", format!("198.51.100.{number}")).flags());
             let in_its_place = |program: &Path| {
                 ["sh", "-c", r#"shift; exec "$0" "$@""#, &program.to_string_lossy()].map(str::to_owned)

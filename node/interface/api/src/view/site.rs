@@ -151,7 +151,7 @@ pub struct SiteView {
     pub relay: Option<String>,
     /// Number of containers that the member owns.
     pub containers: u32,
-    /// The route to the member's containers; null for this site, and before the member's first gossip.
+    /// The route to the member's containers; null for this site.
     #[serde(default)]
     pub route: Option<RouteView>,
     /// The member's ledger height in its last gossip; null without gossip.
@@ -190,12 +190,11 @@ pub struct SiteView {
     pub devices: Vec<super::DeviceView>,
 }
 
-/// The route of container traffic to another site: `direct` by the kernel, when both sites are on one network, or
-/// through the `tunnel` inside the mesh's connections.
+/// The route of container traffic to another site: always the encrypted `tunnel`. Only a site of 0.4.0 answers `direct`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum RouteView {
-    /// The kernel routes them there: both are on one network.
+    /// Unencrypted, from a site of 0.4.0 to another on its network.
     Direct,
     /// Inside the mesh's connections.
     Tunnel,

@@ -198,7 +198,6 @@ fn lost_with(option: &str, value: &str) -> Option<&'static str> {
         "gateway_mode_ipv4" | "gateway_mode_ipv6" if !value.starts_with("nat") => {
             Some("the host reaches its services, and translates their addresses")
         }
-        "encrypted" if !is_off => Some("packets between sites on one network segment are not encrypted"),
         _ => None,
     }
 }

@@ -39,10 +39,10 @@ impl Upkeep {
     }
 }
 
-fn set_parameters(Segment { interface, own, .. }: &Segment) -> Result<(), Error> {
+fn set_parameters(Segment { interface, .. }: &Segment) -> Result<(), Error> {
     sysctl::set(&format!("net/ipv4/neigh/{interface}/proxy_delay"), "0")?;
-    sysctl::disable_redirects(*own);
-    Ok(())
+    // A client that is redirected to the address's next owner would go on sending there when the address has moved again.
+    sysctl::set(&format!("net/ipv4/conf/{interface}/send_redirects"), "0")
 }
 
 /// Replaces the address's table.

@@ -28,12 +28,12 @@ pub use segment::{Broadcasts, Segment};
 pub use table::address_of;
 pub(super) use table::mesh_address_of;
 use table::{Claim, Entry, is_recent};
-pub use table::{conflicts, forwarded};
+pub use table::{conflicts, forwarded, set_next_owner};
 use tokio::sync::Mutex;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::netlink::{METRIC_DEVICE, METRIC_PERSISTENT, failed, host_route, index_of, set_arp_proxy};
-use super::{BRIDGE, BufferState, NextHop, Range, Routes, arp};
+use super::{BRIDGE, BufferState, NextHop, Range, Routes, arp, is_neighbour};
 use crate::Error;
 
 /// The interval at which an address's rules and routes are checked. A link that goes down or a reloaded firewall removes them.
@@ -105,6 +105,7 @@ impl Routes {
                 removed_ms: None,
                 segment,
                 rival: None,
+                next_owner: None,
             });
             // Until the fence is in force, the lock keeps a new route from claiming the address.
             if let Err(error) = apply_lease(address).await {
@@ -144,7 +145,7 @@ impl Routes {
             entry.next_hop = next_hop;
             match next_hop {
                 NextHop::Here => entry.hold(),
-                NextHop::Via(_) | NextHop::Tunnel => entry.release(),
+                NextHop::Tunnel => entry.release(),
                 NextHop::Nowhere => {}
             }
         };
@@ -179,7 +180,9 @@ impl Routes {
                 route(METRIC_PERSISTENT).gateway(entry.mesh_address.0).output_interface(index_of(BRIDGE)?).onlink(),
             ),
             NextHop::Nowhere => Some(plain(METRIC_PERSISTENT).kind(RouteType::BlackHole)),
-            NextHop::Via(site) if entry.is_forwarded() => Some(route(METRIC_PERSISTENT).gateway(site)),
+            NextHop::Tunnel if entry.is_forwarded() => {
+                entry.next_owner.filter(|site| is_neighbour(*site)).map(|site| route(METRIC_PERSISTENT).gateway(site))
+            }
             _ => None,
         };
         let holding = match (entry.next_hop, buffer) {

@@ -14,7 +14,7 @@ use godwit_os::file::{self, WriteOptions};
 use godwit_os::uptime_ms;
 use godwit_protocol::{Address, ContainerId};
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use super::segment::Segment;
 use crate::Error;
@@ -51,6 +51,7 @@ pub(super) struct Entry {
     /// The site's run directory.
     pub run: PathBuf,
     /// The next hop of the mesh address.
+    #[serde(deserialize_with = "next_hop_or_tunnel")]
     pub next_hop: NextHop,
     pub claim: Claim,
     /// The time at which the engine removed the container.
@@ -61,6 +62,14 @@ pub(super) struct Entry {
     /// The MAC address of another machine that uses the address, and when that was last heard.
     #[serde(skip)]
     pub rival: Option<(String, u64)>,
+    /// The host address of the site to which the container has moved. Packets that still come here go on to it over the LAN.
+    #[serde(default)]
+    pub next_owner: Option<Ipv4Addr>,
+}
+
+/// A marker of 0.4.0 may name a direct route.
+fn next_hop_or_tunnel<'de, D: Deserializer<'de>>(from: D) -> Result<NextHop, D::Error> {
+    Ok(serde_json::from_value(serde_json::Value::deserialize(from)?).unwrap_or(NextHop::Tunnel))
 }
 
 impl Entry {
@@ -149,6 +158,12 @@ pub(crate) fn mesh_address_of(address: Ipv4Addr) -> Option<Ipv4Addr> {
     ENTRIES.lock().get(&address).map(|entry| entry.mesh_address.0)
 }
 
+/// Notes the host address of the site that has a container now. Precedes the change of the container's route.
+pub fn set_next_owner(mesh_address: Address, site: Option<Ipv4Addr>) {
+    let mut entries = ENTRIES.lock();
+    entries.values_mut().filter(|entry| entry.mesh_address == mesh_address).for_each(|entry| entry.next_owner = site);
+}
+
 /// The mesh addresses of the containers that have left, and for whose LAN addresses this site still forwards.
 pub fn forwarded() -> Vec<Address> {
     ENTRIES.lock().values().filter(|entry| entry.is_forwarded()).map(|entry| entry.mesh_address).collect()
@@ -161,4 +176,17 @@ pub fn conflicts() -> BTreeMap<Ipv4Addr, String> {
         (entry.is_held() || entry.claim == Claim::Probing).then_some((entry.lan.address, mac))
     };
     ENTRIES.lock().values().filter_map(conflict).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_marker_with_a_direct_route_opens() {
+        assert_eq!(next_hop_or_tunnel(json!({ "via": "192.0.2.2" })).unwrap(), NextHop::Tunnel);
+        assert_eq!(next_hop_or_tunnel(json!("here")).unwrap(), NextHop::Here);
+    }
 }

@@ -80,7 +80,6 @@ impl Task {
             .connections
             .insert(id, Connection { remote, relay, since: Instant::now(), observed: None });
         self.peers.set_linked(peer, true);
-        self.note_reached(&peer);
     }
 
     fn relay_of(&self, endpoint: &ConnectedPoint) -> Option<PeerId> {
@@ -170,12 +169,6 @@ impl Task {
         self.peers.set_way(peer, announced.and_then(Peer::way));
     }
 
-    /// Tells the others from where a peer is connected, as long as it is.
-    fn note_reached(&self, peer: &PeerId) {
-        let connections = self.state.peers.get(peer).into_iter().flat_map(|state| state.connections.values());
-        self.peers.set_reached(peer, connections.map(|connection| (&connection.remote, connection.relay.is_some())));
-    }
-
     /// Has gossip send this site's subscriptions again. It sends them once, on a peer's first connection, and that may be the one
     /// that the peer drops at once, because it dials QUIC and TCP together.
     fn repeat_subscriptions(&mut self, peer_id: PeerId, connection_id: ConnectionId, remote: Multiaddr) {
@@ -196,7 +189,6 @@ impl Task {
             let (other, remote) = (*other, remote.clone());
             self.repeat_subscriptions(peer, other, remote);
             self.note_way(&peer);
-            self.note_reached(&peer);
             return;
         }
         self.state.redial.failed(&Target::Relayed(peer), now, jitter());

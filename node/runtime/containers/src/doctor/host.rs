@@ -98,7 +98,7 @@ fn given(addresses: &str) -> impl Iterator<Item = &str> {
     })
 }
 
-/// Where packets wait for containers that stand still, and leave for sites that are no next hops.
+/// Where packets wait for containers that stand still, and leave for other sites.
 fn tunnel() -> Check {
     let device = Path::new("/dev/net/tun");
     let opened = std::fs::OpenOptions::new().read(true).write(true).open(device);

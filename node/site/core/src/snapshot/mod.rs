@@ -17,7 +17,6 @@ use std::sync::Arc;
 
 pub use endings::abridged_failures;
 use godwit_api::caller::Caller;
-use godwit_api::view::RouteView;
 use godwit_containers::Range;
 use godwit_ledger::block::Height;
 use godwit_ledger::state::State;
@@ -81,7 +80,6 @@ pub struct Observed {
 pub struct Peer {
     /// For the overview only: it may be seconds old. A decision asks the network endpoint.
     pub connected: bool,
-    pub route: Option<RouteView>,
     /// The member's gossiped capacity; `None` without recent gossip.
     pub resources: Option<Resources>,
     /// The attributes that the member last announced, however long ago.

@@ -106,7 +106,6 @@ impl Publisher {
             let announced = announced.remove(&site).map(Arc::new);
             let peer = Peer {
                 connected: site == core.context.me || core.context.net.is_reachable(&site),
-                route: core.routes.to(&site).filter(|_| site != core.context.me),
                 resources: resources.remove(&site),
                 announces: announced.is_some(),
                 traits: core.site.traits(&site),

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::view::{
     AnnouncedView, AvailabilityView, CapacityView, ClientView, ContainerState, ContainerView, DeviceNeedsView,
-    FailureView, GroupView, MembersView, OverviewLoad, PlacementView, ShareView, SiteView, TimelineView, UsageView,
+    FailureView, GroupView, MembersView, OverviewLoad, PlacementView, RouteView, ShareView, SiteView, TimelineView,
+    UsageView,
 };
 use godwit_ledger::state::Container;
 use godwit_net::Endpoint;
@@ -69,7 +70,7 @@ impl Snapshot {
             connected: local || net.is_reachable(&member.site),
             relay: net.relay_of(&member.site).map(|relay| self.history.site(&relay)),
             containers,
-            route: peer.route,
+            route: (!local).then_some(RouteView::Tunnel),
             height: if local { Some(self.state.height().0) } else { peer.resources.as_ref().map(|has| has.height.0) },
             devices: attributes
                 .and_then(|all| all.get::<SiteDevices>())

@@ -223,7 +223,6 @@ impl Host {
         self.governance.announce(&mut self.core);
         self.tend_neighbours();
         self.probe_links();
-        self.follow_route_probes();
         self.access.listen_for_vehicles(&self.core);
         warm::evict(&self.warm, &self.core);
         self.failures.watch(&mut self.core);

@@ -2,11 +2,9 @@
 
 use std::time::Instant;
 
-use godwit_containers::NextHop;
 use godwit_daemon_core::loop_core::Step;
 use godwit_ledger::record::{SignedRecord, VerifiedRecord};
 use godwit_ledger::replica::{self, LedgerMessage};
-use godwit_ledger::state::Phase;
 use godwit_net::{Frame, NetEvent, Refusal};
 use godwit_options::clock::now;
 use godwit_protocol::capacity::Capacity;
@@ -79,35 +77,11 @@ impl Host {
 
     /// Takes a site's address for the routes, and its height for the replica.
     pub(super) fn follow_capacity(&mut self, site: SiteId, &Capacity { address, height, .. }: &Capacity) {
-        let is_reached = self.context.net.is_reached_at(&site, address.0);
-        let state = self.core.ledger.committed();
-        let needs_tunnel = !self.context.shares_operator_with(state, &site);
-        if is_reached {
-            self.core.routes.require_tunnel(address, needs_tunnel);
-        }
-        if let Some(way) = self.core.routes.probe(site, address, is_reached && !needs_tunnel) {
-            self.route_to(site, way);
-        }
+        self.core.routes.site_at(site, address);
         let state = self.core.ledger.committed();
         let moves = |id: &ContainerId| state.container(id).is_some_and(|known| known.open.is_some());
         self.core.routes.set_again(Instant::now(), moves);
         self.core.queue.push_back(Step::Replica(replica::Input::Reach { site, height }));
-    }
-
-    /// Sets the routes that probes have decided.
-    pub(super) fn follow_route_probes(&mut self) {
-        for (site, way) in self.core.routes.probed() {
-            self.route_to(site, way);
-        }
-    }
-
-    fn route_to(&mut self, site: SiteId, way: NextHop) {
-        let state = self.core.ledger.committed();
-        let is_awaited = |id: &ContainerId| {
-            let open = state.container(&state.leader(id)).and_then(|known| state.offer(&known.open?));
-            open.is_some_and(|open| open.phase == Phase::Ready && open.winner() == Some(self.context.me))
-        };
-        self.core.routes.site_at(site, way, is_awaited);
     }
 
     pub(super) fn receive_announcement(&mut self, announcement: Verified<Announcement>) {

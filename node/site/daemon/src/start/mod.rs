@@ -45,16 +45,17 @@ use godwit_daemon_core::replica::Ledger;
 use godwit_daemon_core::snapshot::Publisher;
 use godwit_daemon_core::states::{States, Subscriptions};
 use godwit_daemon_core::volumes::Volumes;
+use godwit_daemon_routing::Routes;
 use godwit_daemon_routing::names::NameService;
 use godwit_daemon_routing::overlay::Packets;
 use godwit_daemon_routing::port_owners::LedgerPortOwners;
 use godwit_daemon_routing::tenants::Tenants;
-use godwit_daemon_routing::{DirectRoutes, Routes};
 use godwit_dataplane::tunnel::Tunnel;
 use godwit_ledger::author::Author;
 use godwit_ledger::genesis::VersionedGenesis;
 use godwit_ledger::recover::Accepted;
 use godwit_ledger::replica;
+use godwit_ledger::state::Phase;
 use godwit_net::{Endpoint, NetConfig, NetEvent, Protocol};
 use godwit_options::clock::{BaseFile, now};
 use godwit_protocol::capacity::Platform;
@@ -473,15 +474,13 @@ fn admit_members(context: &SiteContext, ledger: &mut Ledger) -> History {
 
 fn recover_routes(context: &SiteContext, packets: Packets, history: &History) -> Routes {
     let (me, state) = (context.me, context.ledger.borrow());
-    let direct = match context.config.force_tunnel {
-        true => DirectRoutes::default(),
-        false => DirectRoutes::start(context.range, context.config.net.address.0),
-    };
-    let mut routes = Routes::new(me, context.runtime.clone(), packets, direct, context.config.data_dir.join(ORIGINS));
+    let mut routes = Routes::new(me, context.runtime.clone(), packets, context.config.data_dir.join(ORIGINS));
     for (id, known) in state.containers().filter(|(id, _)| state.network_provider(id).is_none()) {
         // The origins file may lack the latest arrival, so take the container's source from the history.
         let origin = history.source_of(&state.leader(id)).filter(|_| known.owner == me);
-        routes.found(*id, known.register.address, known.owner, origin);
+        let open = state.container(&state.leader(id)).and_then(|leader| state.offer(&leader.open?));
+        let is_awaited = open.is_some_and(|open| open.phase == Phase::Ready && open.winner() == Some(me));
+        routes.found(*id, known.register.address, known.owner, origin, is_awaited);
     }
     for (client, enrollment) in state.clients() {
         routes.client_enrolled(*client, enrollment.address);
