@@ -27,6 +27,7 @@ pub(crate) mod needs;
 mod operations;
 mod pending_start;
 pub mod pod;
+pub mod port_book;
 mod port_claims;
 mod ports;
 mod postcopy;
