@@ -173,7 +173,7 @@ pub(super) fn is_unanswered_syn(attribute: &ConntrackAttribute) -> bool {
     matches!(attribute, ConntrackAttribute::CtaProtoInfo(parts) if parts.iter().any(is_sent))
 }
 
-fn is_closed(attribute: &ConntrackAttribute) -> bool {
+pub(super) fn is_closed(attribute: &ConntrackAttribute) -> bool {
     matches!(attribute, ConntrackAttribute::CtaProtoInfo(parts) if parts.iter().any(has_closed_state))
 }
 

@@ -42,6 +42,7 @@ pub mod outgoing;
 pub mod packet_buffer;
 mod port;
 mod port_forward;
+pub mod ports;
 pub mod publish;
 mod range;
 mod reply_routing;

@@ -1,0 +1,1 @@
+//! Renders the nftables rules of a [`PortTable`](super::PortTable).
