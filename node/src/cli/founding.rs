@@ -1,6 +1,6 @@
 //! The settings and the member line with which a site begins, and the defaults of a new mesh.
 
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
@@ -11,7 +11,6 @@ use godwit_protocol::SiteId;
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::record::membership::{Member, Role};
 use libp2p::Multiaddr;
-use libp2p::multiaddr::Protocol;
 
 /// The defaults of a new mesh.
 pub const DEFAULT_RANGE: &str = "10.77.0.0/16";
@@ -34,9 +33,9 @@ pub struct InitArgs {
     /// The site's role: validator, member or observer [default: validator]
     #[arg(long, value_parser = input::role)]
     pub role: Option<Role>,
-    /// The IPv4 address at which other sites reach this one [default: that of the default route]
-    #[arg(long, value_name = "IPV4")]
-    pub address: Option<Ipv4Addr>,
+    /// The IPv4 or IPv6 address at which other sites reach this one [default: those of the default routes]
+    #[arg(long, value_name = "IP")]
+    pub address: Option<IpAddr>,
     /// Address to listen on; repeatable
     #[arg(long, value_name = "MULTIADDR")]
     pub listen: Vec<Multiaddr>,
@@ -128,22 +127,21 @@ pub fn member_of(args: &InitArgs, config: &Config, site: SiteId, before: Option<
         .net
         .listen
         .iter()
-        .map(|listen| Text::new(&reachable_at(listen, config.net.address.0).to_string()))
+        .filter_map(|listen| config.net.addresses.dialled(listen))
+        .map(|dialled| Text::new(&dialled.to_string()))
         .collect::<Result<_, _>>()
         .map_err(|long| refused("--listen", long.to_string()))?;
+    if addresses.is_empty() {
+        return Err(CliError::Input {
+            what: "--address".to_owned(),
+            reason: "the site does not listen on that version of IP".to_owned(),
+            remedy: "name an address of the version that `listen` has, or leave `listen` at its default".to_owned(),
+        });
+    }
     Ok(Member {
         site,
         role,
         name: Text::new(&name).map_err(|long| refused("--name", long.to_string()))?,
         addresses: List::new(addresses).map_err(|long| refused("--listen", long.to_string()))?,
     })
-}
-
-/// A wildcard address as others see it.
-fn reachable_at(listen: &Multiaddr, address: Ipv4Addr) -> Multiaddr {
-    let seen = |part| match part {
-        Protocol::Ip4(ip) if ip.is_unspecified() => Protocol::Ip4(address),
-        other => other,
-    };
-    listen.iter().map(seen).collect()
 }

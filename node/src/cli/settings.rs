@@ -28,8 +28,8 @@ pub struct SettingArgs {
     /// Bootstrap peer to connect to; repeatable
     #[arg(long = "peer", value_name = "MULTIADDR")]
     pub peers: Vec<String>,
-    /// The IPv4 address to which other sites route this site's containers
-    #[arg(long, value_name = "IPV4")]
+    /// The IPv4 or IPv6 address at which other sites reach this one
+    #[arg(long, value_name = "IP")]
     pub address: Option<String>,
     /// Label of the network that this site is on
     #[arg(long, value_name = "LABEL")]

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use ed25519_dalek::SigningKey;
 use futures::StreamExt;
-use futures::stream::FuturesUnordered;
 use godwit_os::deadline::scaled;
 use godwit_protocol::report::Report;
 use godwit_protocol::{MeshId, Signed, SiteId};
@@ -89,18 +88,8 @@ impl Client {
     /// # Errors
     /// [`ConnectError`], of the address that failed last.
     pub async fn connect(key: SigningKey, mesh: MeshId, addresses: &[Multiaddr]) -> Result<Self, ConnectError> {
-        let (mut addresses, mut begun) = (addresses.iter(), FuturesUnordered::new());
-        let mut last = ConnectError::NoAddress;
-        loop {
-            begun.extend(addresses.next().map(|address| Self::connect_to(&key, mesh, address)));
-            match timeout(HEAD_START, begun.next()).await {
-                Ok(Some(Ok(client))) => return Ok(client),
-                Ok(Some(Err(error))) => last = error,
-                Ok(None) => return Err(last),
-                // It goes on beside the next one.
-                Err(_) => {}
-            }
-        }
+        let dials = addresses.iter().map(|address| Self::connect_to(&key, mesh, address)).collect();
+        godwit_os::race::staggered(dials, HEAD_START).await.map_err(|last| last.unwrap_or(ConnectError::NoAddress))
     }
 
     async fn connect_to(key: &SigningKey, mesh: MeshId, address: &Multiaddr) -> Result<Self, ConnectError> {

@@ -5,6 +5,7 @@
 
 use std::collections::HashSet;
 use std::future::Future;
+use std::time::Duration;
 
 use ed25519_dalek::SigningKey;
 use godwit_protocol::{MeshId, SiteId};
@@ -16,6 +17,9 @@ use super::client::{ConnectError, Dialled};
 use super::identity::peer_of;
 use super::peers::{PeerTable, Standing};
 use super::stream::{self, OpenError, PeerStream, Protocol};
+
+/// The wait for an address before the next is tried beside it: the inviter's private IPv4 address may precede a public IPv6 address.
+const HEAD_START: Duration = Duration::from_secs(2);
 
 /// Why the inviter was not reached.
 #[derive(Debug, thiserror::Error)]
@@ -41,25 +45,24 @@ pub struct Call {
 /// Opens a `join` stream to the inviter, at the first of its addresses that answers.
 ///
 /// # Errors
-/// [`CallError`] of the last address.
+/// [`CallError`] of the address that failed last.
 pub async fn call(
     secret: &SigningKey,
     mesh: &MeshId,
     inviter: SiteId,
     addresses: &[Multiaddr],
 ) -> Result<Call, CallError> {
-    let mut last = CallError::Connect(ConnectError::NoAddress);
-    for address in addresses {
-        last = match Dialled::at(secret, address).await {
-            Ok(Dialled { peer, site, mut control, driver }) if site == inviter => {
-                let stream = stream::open(&mut control, mesh, site, peer, Protocol::Join).await;
-                return Ok(Call { stream: stream.map_err(CallError::Unknown)?, _driver: driver });
-            }
-            Ok(_) => CallError::OtherSite(address.clone()),
-            Err(error) => error.into(),
-        };
-    }
-    Err(last)
+    let dials = addresses.iter().map(|address| dial(secret, inviter, address)).collect();
+    let dialled = godwit_os::race::staggered(dials, HEAD_START).await;
+    let Dialled { peer, site, mut control, driver } =
+        dialled.map_err(|last| last.unwrap_or(CallError::Connect(ConnectError::NoAddress)))?;
+    let stream = stream::open(&mut control, mesh, site, peer, Protocol::Join).await;
+    Ok(Call { stream: stream.map_err(CallError::Unknown)?, _driver: driver })
+}
+
+async fn dial(secret: &SigningKey, inviter: SiteId, address: &Multiaddr) -> Result<Dialled, CallError> {
+    let dialled = Dialled::at(secret, address).await?;
+    if dialled.site == inviter { Ok(dialled) } else { Err(CallError::OtherSite(address.clone())) }
 }
 
 impl Endpoint {

@@ -22,6 +22,7 @@ mod clock;
 mod closing;
 mod direct;
 mod gossip;
+mod hosts;
 pub mod identity;
 mod instances;
 pub mod invited;

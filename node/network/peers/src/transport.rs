@@ -10,11 +10,12 @@ use libp2p::core::transport::{Boxed, Transport};
 use libp2p::core::upgrade::Version;
 use libp2p::identity::Keypair;
 use libp2p::swarm::{Config, NetworkBehaviour};
-use libp2p::{PeerId, Swarm, dns, noise, relay, tcp, yamux};
+use libp2p::{PeerId, Swarm, noise, relay, tcp, yamux};
 use socket2::SockRef;
 use tracing::warn;
 
 use super::closing::Closing;
+use super::hosts::Hosts;
 use super::quic::{self, Quic};
 use super::relay::Metered;
 
@@ -46,15 +47,9 @@ pub(super) fn swarm<B: NetworkBehaviour>(keys: &Keypair, transport: Proved, beha
     Swarm::new(transport, behaviour, keys.public().to_peer_id(), config)
 }
 
-/// QUIC and TCP, with names resolved by DNS where the host has a resolver.
+/// QUIC and TCP, to addresses and to names.
 pub(super) fn direct(keys: &Keypair, quic: &quic::Connections) -> Result<Proved, BuildError> {
-    match dns::tokio::Transport::system(numeric(keys, quic)?) {
-        Ok(named) => Ok(named.boxed()),
-        Err(error) => {
-            warn!(%error, "no DNS resolver: only numeric addresses can be dialled");
-            numeric(keys, quic)
-        }
-    }
+    Ok(Hosts::new(numeric(keys, quic)?).boxed())
 }
 
 /// As [`direct`], and through relays. These see encrypted bytes: the other end proves its key as on a direct connection.

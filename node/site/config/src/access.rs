@@ -23,9 +23,9 @@ pub struct Access {
 impl Access {
     pub(super) fn check(layers: &Layers, net: &Net) -> Result<Self, BadConfig> {
         let listen = layers.get("access_listen", |value| listen(value, &net.listen))?;
-        let announced = listen.map(|listen| {
-            let ip = if listen.ip().is_unspecified() { net.address.0.into() } else { listen.ip() };
-            Text::clipped(&SocketAddr::new(ip, listen.port()).to_string())
+        let announced = listen.and_then(|listen| {
+            let ip = net.addresses.reaching(listen.ip())?;
+            Some(Text::clipped(&SocketAddr::new(ip, listen.port()).to_string()))
         });
         let (position, cells) = (layers.get("position", position)?, layers.get("cells", cells)?);
         Ok(Self { listen, coverage: Coverage { position, cells, access: List::first(announced) } })

@@ -33,8 +33,8 @@ pub const KEYS: &[Key] = &[
     ),
     key(
         "listen",
-        r#"["/ip4/0.0.0.0/udp/4101/quic-v1", "/ip4/0.0.0.0/tcp/4101"]"#,
-        "Multiaddresses to listen on for other sites, over QUIC or TCP.",
+        r#"["/ip4/0.0.0.0/udp/4101/quic-v1", "/ip4/0.0.0.0/tcp/4101", "/ip6/::/udp/4101/quic-v1", "/ip6/::/tcp/4101"]"#,
+        "Multiaddresses to listen on for other sites, over QUIC or TCP. A host without IPv6 skips `/ip6/::`.",
     ),
     key(
         "peers",
@@ -70,8 +70,8 @@ pub const KEYS: &[Key] = &[
     key(
         "address",
         r#""auto""#,
-        "The IPv4 address to which other sites route this site's containers. \"auto\" uses the source address of \
-         the default route.",
+        "The IPv4 or IPv6 address at which other sites reach this one. \"auto\" uses the source addresses of the \
+         default routes.",
     ),
     key(
         "network",

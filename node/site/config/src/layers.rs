@@ -100,7 +100,7 @@ impl BadConfig {
                 None => "remove it; `godwit config --example` prints every setting".to_owned(),
             },
             Self::Value { key, .. } => format!("{key}: {}", help(key).unwrap_or_default()),
-            Self::NoAddress => "set `address` to the IPv4 address at which other sites reach this one".to_owned(),
+            Self::NoAddress => "set `address` to the IP address at which other sites reach this one".to_owned(),
         }
     }
 }

@@ -4,6 +4,7 @@
 //! Invariant: an invalid setting stops the program at start, with an error that names its source, its key and a remedy.
 
 mod access;
+mod addresses;
 mod admission;
 mod example_file;
 mod keys;
@@ -13,12 +14,13 @@ mod parse;
 mod removed;
 pub mod storage;
 
-use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
+use std::net::SocketAddr;
 use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 pub use access::Access;
+pub use addresses::Addresses;
 pub use example_file::example;
 use godwit_api::view::{ConstraintsView, Registration};
 use godwit_net::ReachSettings;
@@ -180,7 +182,9 @@ pub struct Net {
     pub mdns: bool,
     /// How other sites reach this one.
     pub reach: ReachSettings,
-    /// Where other sites route traffic for this site's containers.
+    /// Where other sites and clients reach this one.
+    pub addresses: Addresses,
+    /// The IPv4 address under which containers see this site. It need not be the host's.
     pub address: Address,
     /// The operator's name for the network: sites of the same name are near each other.
     pub network: Text<64>,
@@ -356,18 +360,17 @@ impl Config {
 
 impl Net {
     fn check(layers: &Layers) -> Result<Self, BadConfig> {
+        let addresses = Addresses::find(layers.get("address", parse::address)?).ok_or(BadConfig::NoAddress)?;
         Ok(Self {
-            listen: layers.get("listen", parse::listen)?,
+            listen: addresses::bindable(layers.get("listen", parse::listen)?),
             peers: layers.get("peers", parse::peers)?,
             mdns: layers.get("mdns", parse::boolean)?,
             reach: ReachSettings {
                 reachable: layers.get("reachable", parse::auto_or_boolean)?,
                 relay_mbit: layers.get("relay_mbit", parse::integer(0, 100_000))?,
             },
-            address: match layers.get("address", parse::address)? {
-                Some(address) => Address(address),
-                None => Address(guess_address().ok_or(BadConfig::NoAddress)?),
-            },
+            address: Address(addresses.source()),
+            addresses,
             network: layers.get("network", parse::label)?,
             gossip: Duration::from_millis(layers.get("gossip_ms", parse::integer(100, 10_000))?),
         })
@@ -444,18 +447,6 @@ fn timeouts(layers: &Layers, scale: u32) -> Result<Timeouts, BadConfig> {
 
 /// 1 Mbit/s is 125,000 bytes a second.
 const BYTES_PER_MS_IN_MBIT: u64 = 125;
-
-/// The address of the interface that the default route leaves by. Nothing is sent: connecting a UDP socket only picks
-/// its source address, here towards one of the addresses that RFC 5737 reserves for documentation.
-#[must_use]
-pub fn guess_address() -> Option<Ipv4Addr> {
-    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
-    socket.connect((Ipv4Addr::new(192, 0, 2, 1), 9)).ok()?;
-    match socket.local_addr().ok()? {
-        SocketAddr::V4(address) if !address.ip().is_unspecified() => Some(*address.ip()),
-        _ => None,
-    }
-}
 
 #[cfg(test)]
 mod tests;

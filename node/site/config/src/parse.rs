@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
 use godwit_api::view::Registration;
@@ -170,14 +170,18 @@ pub(super) fn label(value: &Value) -> Result<Text<64>, String> {
     fitting.and_then(|text| Text::new(text).ok()).ok_or_else(|| "a string of at most 64 bytes".to_owned())
 }
 
-pub(super) fn address(value: &Value) -> Result<Option<Ipv4Addr>, String> {
-    let expected = || "\"auto\" or the IPv4 address of one interface".to_owned();
+pub(super) fn address(value: &Value) -> Result<Option<IpAddr>, String> {
+    let expected = || "\"auto\" or the IPv4 or IPv6 address of one interface".to_owned();
     let text = text(value).ok_or_else(expected)?;
     if text == "auto" {
         return Ok(None);
     }
-    let address: Ipv4Addr = text.parse().map_err(|_| expected())?;
-    if address.is_unspecified() || address.is_multicast() || address.is_broadcast() {
+    let address = text.parse::<IpAddr>().map_err(|_| expected())?.to_canonical();
+    let is_unusable = match address {
+        IpAddr::V4(four) => four.is_broadcast(),
+        IpAddr::V6(six) => six.is_unicast_link_local(),
+    };
+    if address.is_unspecified() || address.is_multicast() || is_unusable {
         return Err(expected());
     }
     Ok(Some(address))

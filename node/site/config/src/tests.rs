@@ -63,7 +63,7 @@ fn the_defaults_are_the_documented_ones() {
     assert_eq!(config.api.socket, Path::new("/run/godwit/api.sock"));
     assert_eq!(config.engine, EngineKind::Docker("/var/run/docker.sock".into()));
     assert!(config.revive && !load("revive = false", &[], &[]).unwrap().revive);
-    assert_eq!(config.net.listen.len(), 2);
+    assert_eq!(config.net.listen.len(), 4);
     assert_eq!(config.limits, Limits { cpu: PerMille(800), memory: PerMille(800), ..Limits::default() });
     assert_eq!(config.patience, Timeouts::default());
     assert_eq!(config.offer_window, godwit_protocol::record::offer::DEFAULT_WINDOW);
@@ -135,7 +135,8 @@ fn every_bad_value_is_refused_by_the_name_of_its_key() {
         ("reachable", "'perhaps'"),
         ("relay_mbit", "-1"),
         ("address", "'0.0.0.0'"),
-        ("address", "'::1'"),
+        ("address", "'::'"),
+        ("address", "'fe80::1'"),
         ("address", "'224.0.0.1'"),
         ("network", "'0123456789012345678901234567890123456789012345678901234567890123456789'"),
         ("network", "\"a\\u0007b\""),

@@ -91,6 +91,8 @@ fn ports(config: &Config) -> BTreeSet<Port> {
     let socket = |listen: &Multiaddr| match listen.iter().collect::<Vec<_>>()[..] {
         [Protocol::Ip4(ip), Protocol::Udp(port), ..] => Some((SocketAddr::from((ip, port)), "udp")),
         [Protocol::Ip4(ip), Protocol::Tcp(port), ..] => Some((SocketAddr::from((ip, port)), "tcp")),
+        [Protocol::Ip6(ip), Protocol::Udp(port), ..] => Some((SocketAddr::from((ip, port)), "udp")),
+        [Protocol::Ip6(ip), Protocol::Tcp(port), ..] => Some((SocketAddr::from((ip, port)), "tcp")),
         _ => None,
     };
     let coverage = &config.access.coverage;

@@ -554,8 +554,9 @@ fn serve_api(context: &SiteContext, listeners: godwit_api::Listeners, site: godw
 
 /// Opens the store of users, and binds the API's listeners.
 async fn listen(config: &Config) -> anyhow::Result<(godwit_api::Listeners, Users)> {
-    let (settings, public) = (&config.api, config.net.address.0);
+    let settings = &config.api;
     let tcp = settings.listen.map(|address| {
+        let public = config.net.addresses.reaching(address.ip()).unwrap_or(std::net::Ipv4Addr::LOCALHOST.into());
         let names = vec![public.to_string(), "localhost".to_owned()];
         let tls = match &settings.certificate {
             Some((certificate, key)) => Some(Identity::read(certificate, key)?),
@@ -565,7 +566,7 @@ async fn listen(config: &Config) -> anyhow::Result<(godwit_api::Listeners, Users
         if let Some(tls) = &tls {
             info!(%address, fingerprint = tls.fingerprint, "the API speaks TLS");
         }
-        anyhow::Ok(Tcp { address, public: public.into(), token_file: settings.token_file.as_deref(), tls })
+        anyhow::Ok(Tcp { address, public, token_file: settings.token_file.as_deref(), tls })
     });
     let listeners = godwit_api::Listeners::bind_with(&settings.socket, tcp.transpose()?).await?;
     let users = damage::open_users(&config.data_dir, settings.registration).context("open the store of users")?;

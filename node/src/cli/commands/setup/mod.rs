@@ -9,7 +9,7 @@ mod service;
 mod unfinished;
 pub mod up;
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::time::Duration;
 
@@ -50,9 +50,9 @@ pub struct SiteArgs {
     /// The site's name in the mesh [default: the host name]
     #[arg(long)]
     pub name: Option<String>,
-    /// The IPv4 address at which other sites reach this one [default: that of the default route]
-    #[arg(long, value_name = "IPV4")]
-    pub address: Option<Ipv4Addr>,
+    /// The IPv4 or IPv6 address at which other sites reach this one [default: those of the default routes]
+    #[arg(long, value_name = "IP")]
+    pub address: Option<IpAddr>,
     /// Address to listen on for other sites; repeatable
     #[arg(long, value_name = "MULTIADDR")]
     pub listen: Vec<Multiaddr>,
