@@ -41,7 +41,12 @@ impl BridgePorts {
         Ok(Self { range, handle, changes, ports: Ports::new() })
     }
 
-    /// Whether the engine has created the bridge.
+    /// Whether the bridge exists, and has a container on it.
+    pub fn is_in_use() -> bool {
+        !port_names().is_empty()
+    }
+
+    /// Whether the bridge exists.
     pub fn has_bridge() -> bool {
         Path::new("/sys/class/net").join(BRIDGE).exists()
     }
@@ -65,28 +70,6 @@ impl BridgePorts {
         }
         (&self.ports, self.ports.len() == names.len())
     }
-}
-
-/// Deletes the ports that earlier runs of a container have left, after the engine has started it again.
-///
-/// Docker forgets the veth of a container that exits while dockerd is down. Closing sockets keep its namespace alive for minutes.
-/// Each FIN that they retransmit points the bridge at the old port, whose namespace then resets the new run's connections.
-pub async fn delete_stale(address: Ipv4Addr) -> Result<(), Error> {
-    netlink::session(None, async move |handle| {
-        let mut by_index = BTreeMap::new();
-        for name in port_names() {
-            if identify(&handle, &name).await == Some(address) {
-                by_index.extend(netlink::index_of(&name).ok().map(|index| (index, name)));
-            }
-        }
-        // Linux numbers new interfaces in ascending order, so the last is the new run's.
-        by_index.pop_last();
-        for name in by_index.values() {
-            netlink::delete_link(&handle, name).await?;
-        }
-        Ok(())
-    })
-    .await
 }
 
 /// Lets the bridge send a frame back to the container with one of these addresses that it came from. With `br_netfilter`, a

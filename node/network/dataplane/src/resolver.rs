@@ -1,7 +1,7 @@
 //! Makes the site's DNS server the only one that containers ask.
 //!
-//! A container's `resolv.conf` names only the gateway: musl asks all servers at once and takes the first answer, and Docker's embedded
-//! server answers for every container on the bridge. While the site's server is down, the kernel passes queries to the host's.
+//! A container's `resolv.conf` names only the gateway: musl asks all servers at once and takes the first answer.
+//! While the site's server is down, the kernel passes queries to the host's.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -9,7 +9,6 @@ use godwit_dns::PORT;
 
 use super::nft;
 use super::range::Range;
-use crate::Error;
 
 const TABLE: &str = "godwit-dns";
 
@@ -43,12 +42,12 @@ pub fn resolv_conf(name_servers: &[String]) -> String {
     servers.chain(kept.chain(["options ndots:0"]).map(str::to_owned)).map(|line| line + "\n").collect()
 }
 
-/// Leads queries for Docker's embedded server to the site's, in the network namespace of the process `pid`. Configurations
-/// such as nginx's name that address.
-pub async fn redirect_embedded(range: Range, address: Ipv4Addr, pid: u32) -> Result<(), Error> {
+/// The rules for a container's network namespace that lead queries for Docker's embedded server to the site's. Configurations such
+/// as nginx's name that address, and a program that began under Docker may have cached it.
+pub(crate) fn embedded_rules(range: Range, address: Ipv4Addr) -> String {
     // A packet with a loopback source may not leave, so the source is replaced before conntrack and put back after it. The
     // embedded server's own port is closed. Every rule names its address, by which the preflight check knows them.
-    let rules = format!(
+    format!(
         "table ip {TABLE}\nflush table ip {TABLE}\ntable ip {TABLE} {{\n\
          chain queries {{\ntype filter hook output priority raw; policy accept;\n\
          ip daddr {EMBEDDED} meta l4proto {{ tcp, udp }} th dport {PORT} ip saddr set {address} accept\n\
@@ -58,8 +57,7 @@ pub async fn redirect_embedded(range: Range, address: Ipv4Addr, pid: u32) -> Res
          chain answers {{\ntype filter hook input priority 200; policy accept;\n\
          ip saddr {EMBEDDED} ip daddr set 127.0.0.1\n}}\n}}\n",
         range.gateway()
-    );
-    nft::apply_inside(pid, &rules).await
+    )
 }
 
 /// This host's `resolv.conf`, with the upstream servers of systemd-resolved in place of its stub.

@@ -1,90 +1,109 @@
-//! Networking without Docker: the mesh's bridge, a veth pair for each container, and DNAT for its published ports.
+//! The mesh's bridge, and a veth pair for each container, with every engine.
 //!
 //! A container's network namespace exists only while it has a process, so a reboot leaves nothing to clean up.
 
-use std::net::{Ipv4Addr, Ipv6Addr};
-use std::path::{Path, PathBuf};
+use std::collections::BTreeSet;
+use std::io;
+use std::time::Duration;
 
+use godwit_oci::endpoint::{self, Addressing, Endpoint};
+use godwit_oci::lan::Assignment;
 use godwit_options::NetworkOptions;
 use godwit_protocol::{Address, ContainerId};
-use rtnetlink::packet_route::link::{InfoData, InfoVeth};
-use rtnetlink::packet_route::route::{RouteMessage, RouteProtocol};
-use rtnetlink::{Handle, LinkBridge, LinkUnspec, LinkVeth, RouteMessageBuilder};
+use nix::net::if_::InterfaceFlags;
+use rtnetlink::{Handle, LinkBridge, LinkUnspec};
+use tokio::task::spawn_blocking;
 
-use crate::interface::mac_bytes;
+use crate::bridge_ports::BridgePorts;
+use crate::interface::{mac_bytes, own_mac};
 use crate::netlink::{self, failed, index_of};
-use crate::publish::{publish, unpublish};
-use crate::{BRIDGE, Range, ipv6, lan, setup};
-use crate::{Error, Port};
+use crate::{BRIDGE, Error, Range, iptables, ipv6, resolver, setup};
 
-/// The container's end of its veth pair.
-const PEER: &str = "eth0";
+/// Begins the name of each container's veth.
+const PREFIX: &str = "gw";
 
-/// The chain for the mesh's accept rules: without Docker there is no `DOCKER-USER`.
-const CHAIN: &str = "FORWARD";
+/// The digits of a container's id that follow the prefix. Names of interfaces have at most 15 letters.
+const DIGITS: usize = 12;
 
-/// Creates the bridge with the mesh's range, and opens the firewall for it. Idempotent.
+/// The pause after a failure to create the bridge again.
+const RETRY: Duration = Duration::from_secs(5);
+
+/// Creates the bridge with the mesh's range, opens the firewall for it, and attaches the containers that have lost it. Idempotent.
 pub async fn open(range: Range) -> Result<(), Error> {
-    let exists = interface(BRIDGE).exists();
-    netlink::session(None, async move |handle| set_up_bridge(&handle, range, exists).await).await?;
-    setup::configure_host(range, CHAIN).await
+    open_with(range, mac_bytes(Address(range.gateway()))).await
 }
 
-/// Connects the network namespace of the process `pid` to the bridge, and publishes its ports at their addresses. Idempotent.
+async fn open_with(range: Range, mac: [u8; 6]) -> Result<(), Error> {
+    netlink::session(None, async move |handle| set_up_bridge(&handle, range, mac).await).await?;
+    setup::configure_host(range, iptables::chain_beside_docker().await?).await?;
+    spawn_blocking(attach_all).await?.map_err(failed(format!("attach the containers to {BRIDGE}")))
+}
+
+/// Creates the bridge again as soon as it is deleted, as by Docker with its network of an earlier release. Never returns.
+pub async fn keep(range: Range) {
+    let mut links = BridgePorts::watch(range).inspect_err(|error| tracing::warn!(%error, "cannot watch {BRIDGE}")).ok();
+    let (mut mac, mut is_whole) = (mac_bytes(Address(range.gateway())), true);
+    loop {
+        if !is_whole || index_of(BRIDGE).is_err() {
+            let opened = open_with(range, mac).await;
+            is_whole = opened.inspect_err(|error| tracing::warn!(%error, "cannot create {BRIDGE} again")).is_ok();
+        }
+        // Containers have cached this address for the gateway, and for all that run elsewhere.
+        mac = own_mac().unwrap_or(mac);
+        match &mut links {
+            Some(links) if is_whole => links.changed().await,
+            _ => tokio::time::sleep(RETRY).await,
+        }
+    }
+}
+
+/// A container's place on the bridge.
+pub fn endpoint(container: ContainerId, address: Address, network: &NetworkOptions, range: Range) -> Endpoint {
+    let gateway = range.gateway();
+    let six = Addressing { address: range.to_ipv6(address.0), prefix: 64, gateway: range.to_ipv6(gateway) };
+    Endpoint {
+        bridge: BRIDGE.to_owned(),
+        veth: veth(container),
+        mac: mac_bytes(address),
+        four: Addressing { address: address.0, prefix: range.prefix, gateway },
+        six: ipv6::is_enabled().then_some(six),
+        lan: network.lan_address.map(|address| Assignment { address, gateway }),
+        rules: resolver::embedded_rules(range, address.0),
+    }
+}
+
+/// Connects the network namespace of the process `pid` to the bridge. Idempotent.
 pub async fn plug(
     container: ContainerId,
     address: Address,
-    ports: &[Port],
     network: &NetworkOptions,
     range: Range,
     pid: u32,
 ) -> Result<(), Error> {
-    let veth = veth(container);
-    if interface(&veth).join("master").exists() {
-        return Ok(());
-    }
-    unplug(container).await?;
-    let name = veth.clone();
-    netlink::session(None, async move |handle| add_veth(&handle, &name, address, pid).await).await?;
-    netlink::session(Some(pid), async move |handle| set_up_peer(&handle, address, range).await).await?;
-    lan::assign(range, network, pid).await?;
-    if !ports.is_empty() {
-        publish(&table(container), address, ports, network, range.gateway()).await?;
-    }
-    // Last, because it marks the container as connected.
-    netlink::session(None, async move |handle| attach_to_bridge(&handle, &veth).await).await
+    let endpoint = endpoint(container, address, network, range);
+    spawn_blocking(move || endpoint.connect(pid)).await?.map_err(failed(format!("connect {address} to {BRIDGE}")))
 }
 
-/// Replaces the ports of a namespace, if it is connected.
-pub async fn republish(
-    container: ContainerId,
-    address: Address,
-    ports: &[Port],
-    network: &NetworkOptions,
-    range: Range,
-) -> Result<(), Error> {
-    if ports.is_empty() || !interface(&veth(container)).exists() {
-        return unpublish(&table(container)).await;
-    }
-    publish(&table(container), address, ports, network, range.gateway()).await
+/// Whether a container has a veth on the bridge.
+pub fn is_plugged(container: ContainerId) -> bool {
+    endpoint::is_attached(&veth(container))
 }
 
-/// What is left of a container's network, whose processes are gone; a kernel that still ends its connections keeps it for a
-/// while.
+/// Deletes the veth of a container whose processes are gone. The kernel keeps its namespace while it still ends its connections.
 pub async fn unplug(container: ContainerId) -> Result<(), Error> {
     let veth = veth(container);
-    netlink::session(None, async move |handle| netlink::delete_link(&handle, &veth).await).await?;
-    unpublish(&table(container)).await
+    netlink::session(None, async move |handle| netlink::delete_link(&handle, &veth).await).await
 }
 
-async fn set_up_bridge(handle: &Handle, range: Range, exists: bool) -> Result<(), Error> {
-    let gateway = range.gateway();
-    if !exists {
+async fn set_up_bridge(handle: &Handle, range: Range, mac: [u8; 6]) -> Result<(), Error> {
+    if index_of(BRIDGE).is_err() {
         // Without a fixed MAC address a bridge takes one from its ports, and containers would have to ARP again as those change.
-        let bridge = LinkBridge::new(BRIDGE).address(mac_bytes(Address(gateway)).to_vec());
+        let bridge = LinkBridge::new(BRIDGE).address(mac.to_vec());
         handle.link().add(bridge.build()).execute().await.map_err(failed(format!("create {BRIDGE}")))?;
     }
-    let bridge = set_up(handle, BRIDGE).await?;
+    let (bridge, gateway) = (index_of(BRIDGE)?, range.gateway());
+    let up = handle.link().set(LinkUnspec::new_with_index(bridge).up().build());
+    up.execute().await.map_err(failed(format!("bring {BRIDGE} up")))?;
     netlink::set_address(handle, bridge, gateway.into(), range.prefix).await?;
     if ipv6::is_enabled() {
         netlink::set_address(handle, bridge, range.to_ipv6(gateway).into(), 64).await?;
@@ -92,76 +111,54 @@ async fn set_up_bridge(handle: &Handle, range: Range, exists: bool) -> Result<()
     Ok(())
 }
 
-/// Creates a veth pair whose peer is [`PEER`] in the network namespace of the process `pid`.
-async fn add_veth(handle: &Handle, name: &str, address: Address, pid: u32) -> Result<(), Error> {
-    let peer = LinkUnspec::new_with_name(PEER).address(mac_bytes(address).to_vec()).setns_by_pid(pid);
-    let pair = LinkVeth::new(name, PEER).set_info_data(InfoData::Veth(InfoVeth::Peer(peer.build())));
-    handle.link().add(pair.build()).execute().await.map_err(failed(format!("create {name}")))
-}
-
-/// Inside the container's namespace: its addresses and default routes.
-async fn set_up_peer(handle: &Handle, address: Address, range: Range) -> Result<(), Error> {
-    // Marked as `ip route add` marks them.
-    let add_route = async |mut route: RouteMessage| {
-        route.header.protocol = RouteProtocol::Boot;
-        handle.route().add(route).execute().await.map_err(failed("add the container's default route"))
-    };
-    let peer = set_up(handle, PEER).await?;
-    netlink::set_address(handle, peer, address.0.into(), range.prefix).await?;
-    add_route(RouteMessageBuilder::<Ipv4Addr>::new().gateway(range.gateway()).build()).await?;
-    if ipv6::is_enabled() {
-        netlink::set_address(handle, peer, range.to_ipv6(address.0).into(), 64).await?;
-        add_route(RouteMessageBuilder::<Ipv6Addr>::new().gateway(range.to_ipv6(range.gateway())).build()).await?;
+/// Attaches the veths that were on a bridge before: only those are up.
+fn attach_all() -> io::Result<()> {
+    let is_id = |digits: &str| digits.len() == DIGITS && digits.bytes().all(|digit| digit.is_ascii_hexdigit());
+    let up = nix::ifaddrs::getifaddrs()?.filter(|link| link.flags.contains(InterfaceFlags::IFF_UP));
+    let names: BTreeSet<String> = up.map(|link| link.interface_name).collect();
+    for name in names.iter().filter(|name| name.strip_prefix(PREFIX).is_some_and(is_id)) {
+        // Its container may exit meanwhile.
+        endpoint::attach(name, BRIDGE).or_else(|error| if index_of(name).is_ok() { Err(error) } else { Ok(()) })?;
     }
     Ok(())
 }
 
-async fn attach_to_bridge(handle: &Handle, veth: &str) -> Result<(), Error> {
-    let port = LinkUnspec::new_with_index(index_of(veth)?).controller(index_of(BRIDGE)?).up();
-    handle.link().set(port.build()).execute().await.map_err(failed(format!("attach {veth} to {BRIDGE}")))
-}
-
-/// Brings an interface up, and returns its index.
-async fn set_up(handle: &Handle, name: &str) -> Result<u32, Error> {
-    let index = index_of(name)?;
-    let request = handle.link().set(LinkUnspec::new_with_index(index).up().build());
-    request.execute().await.map_err(failed(format!("bring {name} up")))?;
-    Ok(index)
-}
-
-/// Names of interfaces have at most 15 letters.
 fn veth(container: ContainerId) -> String {
-    format!("gw{:.12}", container.to_string())
-}
-
-fn table(container: ContainerId) -> String {
-    format!("godwit-runc-{:.12}", container.to_string())
-}
-
-fn interface(name: &str) -> PathBuf {
-    Path::new("/sys/class/net").join(name)
+    format!("{PREFIX}{}", &container.to_string()[..DIGITS])
 }
 
 #[cfg(test)]
 mod tests {
-    use godwit_protocol::MeshId;
+    use std::net::UdpSocket;
+    use std::process::Command;
+
     use nix::mount::{MsFlags, mount};
     use nix::sched::{CloneFlags, unshare};
 
     use super::*;
-    use crate::Protocol;
+    use crate::testing::{Namespace, RANGE, inside, ip};
 
-    /// Gives this thread a network of its own, and a file system of this kind as `/sys`. It takes root.
-    fn apart(sys: &str) {
-        unshare(CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWNS).expect("root may make namespaces");
-        let (nothing, own) = (None::<&str>, MsFlags::MS_REC | MsFlags::MS_PRIVATE);
-        mount(nothing, "/", nothing, own, nothing).expect("root may mount");
-        mount(nothing, "/sys", Some(sys), MsFlags::empty(), nothing).expect("root may mount");
+    const CONTAINER: ContainerId = ContainerId([0xab; 16]);
+    const ADDRESS: Address = Address(std::net::Ipv4Addr::new(10, 50, 0, 7));
+
+    /// As root: in a network namespace of its own, whose interfaces `/sys` shows, with the bridge.
+    fn at_site(test: impl Future<Output = ()> + Send + 'static) {
+        let site = || {
+            unshare(CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWNS).expect("root may make namespaces");
+            let (nothing, own) = (None::<&str>, MsFlags::MS_REC | MsFlags::MS_PRIVATE);
+            mount(nothing, "/", nothing, own, nothing).expect("root may mount");
+            mount(nothing, "/sys", Some("sysfs"), MsFlags::empty(), nothing).expect("root may mount");
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+            // Docker's bridge has a random MAC address.
+            runtime.block_on(open_with(RANGE, [2, 1, 2, 3, 4, 5])).unwrap();
+            runtime.block_on(test);
+        };
+        std::thread::spawn(site).join().expect("as promised");
     }
 
     /// The output of a shell command, if it succeeds.
     fn sh(script: &str) -> Option<String> {
-        let output = std::process::Command::new("sh").args(["-c", script]).output().unwrap();
+        let output = Command::new("sh").args(["-c", script]).output().unwrap();
         output.status.success().then(|| String::from_utf8(output.stdout).unwrap())
     }
 
@@ -170,69 +167,99 @@ mod tests {
         assert!(expected.iter().all(|part| shown.contains(part)), "{script}: {shown}");
     }
 
-    #[test]
-    fn a_veth_that_the_kernel_is_removing_counts_as_unplugged() {
-        std::thread::spawn(|| {
-            // That moment, made to last.
-            apart("tmpfs");
-            let container = ContainerId([0xab; 16]);
-            std::fs::create_dir_all(interface(&veth(container))).unwrap();
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-            runtime.block_on(unplug(container)).unwrap();
-        })
-        .join()
-        .expect("as promised");
+    /// A new namespace with its loopback interface up, and what precedes a command in it.
+    fn namespace() -> (Namespace, String) {
+        let (namespace, ..) = Namespace::with_socket();
+        let enter = format!("nsenter --target {} --net", namespace.thread);
+        assert_shows(&format!("{enter} ip link set lo up"), &[]);
+        (namespace, enter)
+    }
+
+    async fn plug_in(namespace: &Namespace, network: &NetworkOptions) {
+        plug(CONTAINER, ADDRESS, network, RANGE, namespace.thread.unsigned_abs()).await.unwrap();
+    }
+
+    /// Asks the address of Docker's DNS server from a container, and answers at the gateway's.
+    fn assert_resolves(container: &Namespace) {
+        let server = UdpSocket::bind((RANGE.gateway(), godwit_dns::PORT)).unwrap();
+        let asker = inside(container, || UdpSocket::bind("0.0.0.0:0").unwrap()).join().unwrap();
+        for socket in [&server, &asker] {
+            socket.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
+        }
+        asker.connect("127.0.0.11:53").and_then(|()| asker.send(&[1])).unwrap();
+        server.send_to(&[2], server.recv_from(&mut [0]).expect("the query arrives").1).unwrap();
+        asker.recv(&mut [0]).expect("the answer arrives");
     }
 
     #[test]
-    fn a_container_is_plugged_in_and_out_with_its_ports() {
-        std::thread::spawn(|| {
-            // What lies below /sys is of the network in which that was mounted.
-            apart("sysfs");
-            let mut inside = std::process::Command::new("unshare").args(["--net", "sleep", "100"]).spawn().unwrap();
-            let pid = inside.id();
-            let range = Range::of(&MeshId([7; 32]), [10, 50, 0, 0].into(), 16);
-            let (container, address) = (ContainerId([0xab; 16]), Address([10, 50, 0, 7].into()));
-            let ports = [Port { site: 8080, container: 80, protocol: Protocol::Tcp }];
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-            runtime.block_on(async {
-                for _ in 0..2 {
-                    open(range).await.unwrap();
-                }
-                let bridge = ["link/ether 02:42:0a:32:00:01", "inet 10.50.0.1/16 scope global", ",UP"];
-                assert_shows(&format!("ip address show {BRIDGE}"), &bridge);
-                // Until it has left this namespace.
-                while std::fs::read_link(format!("/proc/{pid}/ns/net")).unwrap()
-                    == std::fs::read_link("/proc/thread-self/ns/net").unwrap()
-                {
-                    tokio::time::sleep(std::time::Duration::from_millis(5)).await;
-                }
-                for _ in 0..2 {
-                    plug(container, address, &ports, &NetworkOptions::default(), range, pid).await.unwrap();
-                }
-                let ip = format!("nsenter --target {pid} --net ip");
-                let peer = ["link/ether 02:42:0a:32:00:07", "inet 10.50.0.7/16 scope global", ",UP"];
-                assert_shows(&format!("{ip} address show eth0"), &peer);
-                assert_shows(&format!("{ip} route"), &["default via 10.50.0.1 dev eth0"]);
-                if ipv6::is_enabled() {
-                    let [own, gateway] = [address.0, range.gateway()].map(|address| range.to_ipv6(address));
-                    assert_shows(&format!("ip address show {BRIDGE}"), &[&format!("{gateway}/64 scope global nodad")]);
-                    assert_shows(&format!("{ip} address show eth0"), &[&format!("{own}/64 scope global nodad")]);
-                    assert_shows(&format!("{ip} -6 route"), &[&format!("default via {gateway} dev eth0")]);
-                }
-                let show_veth = format!("ip link show {}", veth(container));
-                let show_ports = format!("nft list table ip {}", table(container));
-                assert_shows(&show_veth, &["master godwit0", "LOWER_UP"]);
-                assert_shows(&show_ports, &["dnat to 10.50.0.7:80"]);
-                for _ in 0..2 {
-                    unplug(container).await.unwrap();
-                }
-                assert_eq!((sh(&show_veth), sh(&show_ports)), (None, None));
-            });
-            inside.kill().unwrap();
-            inside.wait().unwrap();
-        })
-        .join()
-        .expect("as promised");
+    fn a_container_is_plugged_in_and_out() {
+        at_site(async {
+            open(RANGE).await.unwrap();
+            assert_shows(&format!("ip address show {BRIDGE}"), &["inet 10.50.0.1/16 scope global", ",UP"]);
+            let (container, enter) = namespace();
+            let network = NetworkOptions { lan_address: Some([192, 0, 2, 7].into()), ..NetworkOptions::default() };
+            for _ in 0..2 {
+                plug_in(&container, &network).await;
+            }
+            let peer = ["link/ether 02:42:0a:32:00:07", "inet 10.50.0.7/16 scope global", "inet 192.0.2.7/32", ",UP"];
+            assert_shows(&format!("{enter} ip address show eth0"), &peer);
+            assert_shows(&format!("{enter} ip route"), &["default via 10.50.0.1 dev eth0", "src 192.0.2.7"]);
+            if ipv6::is_enabled() {
+                let [own, gateway] = [ADDRESS.0, RANGE.gateway()].map(|address| RANGE.to_ipv6(address));
+                assert_shows(&format!("ip address show {BRIDGE}"), &[&format!("{gateway}/64 scope global nodad")]);
+                assert_shows(&format!("{enter} ip address show eth0"), &[&format!("{own}/64 scope global nodad")]);
+                assert_shows(&format!("{enter} ip -6 route"), &[&format!("default via {gateway} dev eth0")]);
+            }
+            let show_veth = format!("ip -details link show {}", veth(CONTAINER));
+            assert_shows(&show_veth, &["master godwit0", "LOWER_UP", "hairpin on"]);
+            assert_resolves(&container);
+            for _ in 0..2 {
+                unplug(CONTAINER).await.unwrap();
+            }
+            assert_eq!(sh(&show_veth), None);
+        });
+    }
+
+    #[test]
+    fn a_new_run_without_ipv6_takes_the_veth_of_one_that_is_still_closing() {
+        at_site(async {
+            let ((earlier, in_earlier), (later, in_later)) = (namespace(), namespace());
+            sh(&format!("{in_later} sh -c 'echo 1 >/proc/sys/net/ipv6/conf/default/disable_ipv6'"));
+            for run in [&earlier, &later] {
+                plug_in(run, &NetworkOptions::default()).await;
+            }
+            assert_eq!(sh(&format!("{in_earlier} ip link show eth0")), None);
+            assert_resolves(&later);
+        });
+    }
+
+    #[test]
+    fn a_container_with_an_interface_of_docker_keeps_it() {
+        at_site(async {
+            let (container, enter) = namespace();
+            ip(&format!("link add vethd up master {BRIDGE} type veth peer name eth0 netns {}", container.thread));
+            for step in ["address add 10.50.0.7/16 dev eth0", "link set eth0 up"] {
+                assert_shows(&format!("{enter} ip {step}"), &[]);
+            }
+            plug_in(&container, &NetworkOptions::default()).await;
+            assert!(!is_plugged(CONTAINER));
+            assert_resolves(&container);
+        });
+    }
+
+    #[test]
+    fn a_deleted_bridge_returns_with_its_address_and_its_containers() {
+        at_site(async {
+            let (container, _) = namespace();
+            plug_in(&container, &NetworkOptions::default()).await;
+            tokio::spawn(keep(RANGE));
+            tokio::time::sleep(Duration::from_millis(1)).await;
+            ip(&format!("link delete {BRIDGE}"));
+            while !is_plugged(CONTAINER) {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+            assert_shows(&format!("ip link show {BRIDGE}"), &["link/ether 02:01:02:03:04:05"]);
+            assert_resolves(&container);
+        });
     }
 }

@@ -1,7 +1,7 @@
 //! The entry point of `godwit-runtime`: executes runc, unless the container's annotations name a handoff.
 
 use std::convert::Infallible;
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::fs::OpenOptions;
 use std::io::Write;
 use std::os::unix::process::CommandExt;
@@ -13,7 +13,7 @@ use oci_spec::runtime::Spec;
 
 use crate::arguments::{Call, CreateArgs, StartArgs, exec_target};
 use crate::restore::{Error, restore};
-use crate::{ANNOTATION, AWAITED, HANDOFF_LINK, anchor, baseline, cni, fence, pod, remount};
+use crate::{ANNOTATION, AWAITED, HANDOFF_LINK, anchor, baseline, cni, endpoint, fence, pod, remount};
 
 /// Runs the program with this process's arguments.
 #[must_use]
@@ -28,12 +28,12 @@ pub fn main() -> ExitCode {
     }
     let mut arguments: Vec<OsString> = std::env::args_os().skip(1).collect();
     if let [hook, marker] = &arguments[..]
-        && hook == fence::HOOK
+        && let Some((purpose, outcome)) = run_hook(hook, Path::new(marker))
     {
-        return match fence::apply(Path::new(marker)) {
+        return match outcome {
             Ok(()) => ExitCode::SUCCESS,
             Err(error) => {
-                eprintln!("godwit: cannot fence the container: {error}");
+                eprintln!("godwit: cannot {purpose} the container: {error}");
                 ExitCode::FAILURE
             }
         };
@@ -73,6 +73,15 @@ pub fn main() -> ExitCode {
             eprintln!("godwit-runtime: start runc: {error}; is it installed, and in the PATH?");
             ExitCode::FAILURE
         }
+    }
+}
+
+/// Runs the hook of this name, if there is one. Returns its purpose with its outcome.
+fn run_hook(name: &OsStr, marker: &Path) -> Option<(&'static str, std::io::Result<()>)> {
+    match name.to_str()? {
+        fence::HOOK => Some(("fence", fence::apply(marker))),
+        endpoint::HOOK => Some(("connect", endpoint::apply(marker))),
+        _ => None,
     }
 }
 
@@ -124,7 +133,7 @@ fn ours(call: Call) -> Option<Result<u8, Error>> {
 fn add_lan_address(made: &StartArgs) -> Option<Error> {
     let state = crate::state::of(&made.root, Path::new(&made.id)).ok()?;
     let (_, handoff) = handoff(Path::new(crate::state::label(&state, "bundle")?))?;
-    let applied = crate::lan::apply_marker(&handoff, state["init_process_pid"].as_u64()?);
+    let applied = crate::lan::apply_marker(&handoff, u32::try_from(state["init_process_pid"].as_u64()?).ok()?);
     applied.err().map(|error| Error::Io("add the LAN address", error))
 }
 
@@ -152,6 +161,9 @@ fn complete_bundle(args: &CreateArgs, is_restore: bool) -> Option<Error> {
     if let Err(error) = crate::member::apply(&args.bundle, &handoff) {
         return Some(Error::Io("join the container's group", error));
     }
+    if let Err(error) = endpoint::add_hook(&args.bundle, &handoff, &args.id) {
+        return Some(Error::Io("add the hook for the network", error));
+    }
     let is_arriving = handoff.join(AWAITED).exists() || is_restore;
     if let Err(error) = remount::apply(&args.bundle, is_arriving) {
         return Some(Error::Io("mount the volumes", error));
@@ -170,7 +182,7 @@ fn handoff(bundle: &Path) -> Option<(Spec, PathBuf)> {
     dir.is_absolute().then_some((spec, dir))
 }
 
-/// The target of [`HANDOFF_LINK`]. Docker mounts `/etc/hostname` from its directory for the container.
+/// The target of [`HANDOFF_LINK`]. `/etc/hostname` is mounted from the site's or Docker's directory for the container.
 fn linked(spec: &Spec) -> Option<PathBuf> {
     let hostname = spec.mounts().as_ref()?.iter().find(|mount| mount.destination() == Path::new("/etc/hostname"))?;
     std::fs::read_link(hostname.source().as_ref()?.with_file_name(HANDOFF_LINK)).ok()

@@ -6,16 +6,17 @@
 //!
 //! Invariant: a marker that cannot be read closes the fence.
 
+use std::fs;
 use std::io::{self, Write};
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{SystemTime, UNIX_EPOCH};
-use std::{env, fs};
 
 use godwit_os::uptime_ms;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+
+use crate::hook;
 
 /// The directory of the markers, in the site's run directory.
 pub const MARKERS: &str = "fences";
@@ -136,7 +137,7 @@ pub fn limit_arp(address: Ipv4Addr, deadline: Option<Deadline>) -> io::Result<()
     })
 }
 
-fn nft(rules: &str) -> io::Result<()> {
+pub(crate) fn nft(rules: &str) -> io::Result<()> {
     let mut nft = Command::new("nft").args(["-f", "-"]).stdin(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
     let written = nft.stdin.take().map_or(Ok(()), |mut input| input.write_all(rules.as_bytes()));
     let output = nft.wait_with_output()?;
@@ -149,25 +150,19 @@ fn nft(rules: &str) -> io::Result<()> {
 
 /// The marker of the container with this handoff directory, `RUN/containers/ID`.
 fn marker_of(handoff: &Path) -> Option<PathBuf> {
-    Some(handoff.parent()?.with_file_name(MARKERS).join(handoff.file_name()?))
+    hook::marker(handoff, MARKERS, handoff.file_name()?)
 }
 
 /// Adds the hook to the bundle of a container that has a marker.
 pub(crate) fn add_hook(bundle: &Path, handoff: &Path) -> io::Result<()> {
-    let Some(marker) = marker_of(handoff).filter(|marker| marker.exists()) else { return Ok(()) };
-    // Edit the configuration as untyped JSON, which keeps the fields that `oci-spec` does not know.
-    let path = bundle.join("config.json");
-    let mut config: Value = serde_json::from_slice(&fs::read(&path)?)?;
-    let search = format!("PATH={}:/usr/sbin:/sbin", env::var("PATH").unwrap_or_default());
-    let hook = json!({ "path": env::current_exe()?, "args": ["godwit-runtime", HOOK, marker], "env": [search] });
-    let hooks = &mut config["hooks"]["createContainer"];
-    *hooks = hooks.as_array().into_iter().flatten().cloned().chain([hook]).collect();
-    fs::write(path, config.to_string())
+    hook::add(bundle, "createContainer", HOOK, marker_of(handoff))
 }
 
 #[cfg(test)]
 mod tests {
     use std::cell::Cell;
+
+    use serde_json::{Value, json};
 
     use super::*;
 

@@ -1,14 +1,14 @@
 //! An OCI runtime that restores migrating containers, and delegates everything else to runc.
 //!
 //! Docker takes about 350 ms to create and start a container. So the site starts it before the checkpoint exists: runc
-//! creates namespaces, cgroups and mounts, Docker the network, and this runtime waits inside Docker's call until the
+//! creates namespaces, cgroups and mounts, a [hook](endpoint) the network, and this runtime waits inside Docker's call until the
 //! site has the images. Only CRIU's restore counts towards the downtime.
 //!
 //! ```text
 //! godwit                      docker, containerd        godwit-runtime              runc, criu
 //!   |  start -------------------->|  create -------------->|  create ----------------->| holder: namespaces, cgroups
 //!   |                             |<------------- anchor --|                           |
-//!   |                             |  network, start ------>|                           |
+//!   |                             |  start --------------->|                           |
 //!   |<------------------------------------- prepared ------|  tmpfs mounts             |
 //!   |  expect(standard streams) -------------------------->|  ------------------------>| criu, idle
 //!   |<------------------------------------- ready ---------|                           |
@@ -36,10 +36,12 @@ mod clock;
 pub mod cni;
 mod confinement;
 pub mod devices;
+pub mod endpoint;
 pub mod external;
 pub mod fence;
 pub mod foreign;
 pub mod holder;
+mod hook;
 pub mod host_programs;
 mod jail;
 pub mod lan;
@@ -48,6 +50,7 @@ pub mod link;
 pub mod masked;
 pub mod member;
 pub mod mounts;
+mod netlink;
 pub mod pod;
 mod pod_process;
 pub mod quota;
@@ -64,7 +67,7 @@ use std::time::Duration;
 pub const ANNOTATION: &str = "org.godwit.handoff";
 
 /// Stands in for [`ANNOTATION`] where Docker is older than 24 and takes no annotations: a symbolic link to the same directory, in
-/// Docker's directory for the container.
+/// the directory of the container's `/etc/hostname`.
 pub const HANDOFF_LINK: &str = "godwit-handoff";
 
 /// The site's Unix socket in the handoff directory.

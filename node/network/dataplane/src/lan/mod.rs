@@ -33,7 +33,7 @@ use tokio::sync::Mutex;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::netlink::{METRIC_DEVICE, METRIC_PERSISTENT, failed, host_route, index_of, set_arp_proxy};
-use super::{BRIDGE, BufferState, NextHop, Range, Routes, arp, is_neighbour};
+use super::{BRIDGE, BufferState, NextHop, Routes, arp, is_neighbour};
 use crate::Error;
 
 /// The interval at which an address's rules and routes are checked. A link that goes down or a reloaded firewall removes them.
@@ -293,16 +293,6 @@ async fn apply_lease(address: Ipv4Addr) -> Result<(), Error> {
         let _turn = APPLYING.lock();
         let lease = table::get(address).and_then(|entry| entry.lease());
         limit_arp(address, lease).map_err(failed(format!("set the ARP rules of {address} (CONFIG_NF_TABLES_ARP)")))
-    })
-    .await?
-}
-
-/// Gives the network namespace of a process the LAN address of these options, if they have one.
-pub async fn assign(range: Range, network: &NetworkOptions, pid: u32) -> Result<(), Error> {
-    let Some(address) = network.lan_address else { return Ok(()) };
-    let assignment = Assignment { address, gateway: range.gateway() };
-    tokio::task::spawn_blocking(move || {
-        assignment.apply(pid.into()).map_err(failed(format!("add the LAN address {address}")))
     })
     .await?
 }

@@ -193,7 +193,7 @@ impl Containers {
             self.connect(container, &self.expect(container).await?, &pending).await?;
             return Ok(pending);
         }
-        let found = self.expect(container).await?;
+        let found = self.engine.renew(self.expect(container).await?).await?;
         self.ready_devices(container).await?;
         let needs = NeedsBook(&self.config);
         needs.plan(container, needs.expected(container)?).await?;

@@ -1,25 +1,22 @@
-//! Checks of Docker: its version, storage, network and Godwit's runtime.
+//! Checks of Docker: its version, storage and Godwit's runtime.
 
 use std::path::Path;
 
 use bollard::models::{LocalNodeState, SystemInfo};
-use bollard::query_parameters::InspectNetworkOptions;
 use bollard::{API_DEFAULT_VERSION, Docker};
 use godwit_os::deadline::scaled;
 
 use super::host::{MEMORY_CONTROLLER, disk};
 use super::{Check, DEADLINE, PRUNE};
-use crate::engine::docker::{GATEWAY_MODE, NETWORK, RUNTIME, Store, routes_directly};
+use crate::engine::docker::{RUNTIME, Store};
 
-async fn ask(socket: &Path) -> Result<(Docker, SystemInfo), bollard::errors::Error> {
+async fn ask(socket: &Path) -> Result<SystemInfo, bollard::errors::Error> {
     let docker = Docker::connect_with_unix(&socket.to_string_lossy(), scaled(DEADLINE).as_secs(), API_DEFAULT_VERSION)?;
-    let docker = docker.negotiate_version().await?;
-    let info = docker.info().await?;
-    Ok((docker, info))
+    docker.negotiate_version().await?.info().await
 }
 
 pub(super) async fn checks(socket: &Path) -> Vec<Check> {
-    let (docker, info) = match ask(socket).await {
+    let info = match ask(socket).await {
         Ok(answer) => answer,
         Err(error) => {
             let remedy =
@@ -32,7 +29,7 @@ pub(super) async fn checks(socket: &Path) -> Vec<Check> {
         Store::Engine => ("overlay2", ""),
         Store::Containerd => ("overlayfs", "containerd's "),
     };
-    let (restarts, more) = (restarts(&info), [images(store, &info), selinux(&info), network(&docker, &info).await]);
+    let (restarts, more) = (restarts(&info), [images(store, &info), selinux(&info)]);
     let driver = info.driver.unwrap_or_default();
     let root = info.docker_root_dir.unwrap_or_default();
     let mut checks = vec![
@@ -86,30 +83,6 @@ fn selinux(engine: &SystemInfo) -> Option<Check> {
     })
 }
 
-/// The mesh's network, once there is one.
-async fn network(docker: &Docker, engine: &SystemInfo) -> Option<Check> {
-    let network = docker.inspect_network(NETWORK, None::<InspectNetworkOptions>).await.ok()?;
-    let api = docker.client_version();
-    let is_current = routes_directly(&network) || (api.major_version, api.minor_version) < GATEWAY_MODE;
-    let backend = engine.firewall_backend.as_ref().and_then(|firewall| firewall.driver.as_deref());
-    Some(old_network(is_current, backend.is_some_and(|driver| driver.starts_with("nftables"))))
-}
-
-/// An iptables rule keeps a network of Docker 27 or older open. No rule can override Docker's own nftables table.
-fn old_network(is_current: bool, uses_nftables: bool) -> Check {
-    let name = "engine: network";
-    let remedy = "empty the site (godwit drain, godwit rm), then restart godwit, which creates the network again";
-    match (is_current, uses_nftables) {
-        (true, _) => Check::new(name, true, "open to other sites", ""),
-        (false, false) => {
-            Check::advice(name, false, "created by an older Docker; an iptables rule keeps it open", remedy)
-        }
-        (false, true) => {
-            Check::new(name, false, "created by an older Docker; this one drops packets from other sites", remedy)
-        }
-    }
-}
-
 /// What becomes of containers when the engine is restarted or upgraded.
 fn restarts(engine: &SystemInfo) -> Check {
     let (found, remedy) = match (engine.live_restore_enabled, is_in_swarm(engine)) {
@@ -128,7 +101,7 @@ fn restarts(engine: &SystemInfo) -> Check {
 
 /// Whether the engine ends its containers with itself, and could be told not to.
 pub async fn lacks_live_restore(socket: &Path) -> bool {
-    ask(socket).await.is_ok_and(|(_, engine)| engine.live_restore_enabled != Some(true) && !is_in_swarm(&engine))
+    ask(socket).await.is_ok_and(|engine| engine.live_restore_enabled != Some(true) && !is_in_swarm(&engine))
 }
 
 /// An engine in a swarm does not start with `live-restore`.
@@ -149,7 +122,7 @@ fn runtime(known: Option<&bollard::models::Runtime>) -> Check {
         "engine: godwit's runtime",
         ok,
         found,
-        "godwit doctor --fix; without it stateful containers cannot migrate to this site",
+        "godwit doctor --fix; without it no container can be deployed at this site or move to it",
     )
     .needed_to_move()
 }
@@ -173,13 +146,6 @@ mod tests {
         assert_eq!(remedy(true, LocalNodeState::INACTIVE), "");
         assert!(remedy(false, LocalNodeState::INACTIVE).contains("live-restore"));
         assert!(remedy(false, LocalNodeState::ACTIVE).contains("godwit drain"));
-    }
-
-    #[test]
-    fn a_network_of_an_older_docker_fails_only_where_no_rule_can_keep_it_open() {
-        let verdict = |check: Check| (check.ok, check.remedy.contains("godwit drain"));
-        let all = [old_network(true, true), old_network(false, false), old_network(false, true)];
-        assert_eq!(all.map(verdict), [(true, false), (true, true), (false, true)]);
     }
 
     #[test]

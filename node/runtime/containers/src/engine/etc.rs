@@ -1,4 +1,4 @@
-//! The files in a container's `/etc` that name hosts, for the containers whose engine does not write them.
+//! The files in a container's `/etc` that name hosts.
 
 use std::fs;
 use std::net::Ipv4Addr;
@@ -28,10 +28,11 @@ pub(crate) fn hostname(deploy: &Deploy) -> String {
     sites.and_then(|name| name.into_string().ok()).unwrap_or_else(|| deploy.hostname())
 }
 
-pub(crate) fn hosts(deploy: &Deploy, gateway: Ipv4Addr) -> String {
+fn hosts(deploy: &Deploy, gateway: Ipv4Addr) -> String {
     let usual = of_host(deploy, "/etc/hosts").unwrap_or_else(|| {
         let (address, name) = (deploy.address, hostname(deploy));
-        format!("127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n{address}\t{name}\n")
+        let short = name.split_once('.').map(|(short, _)| format!(" {short}")).unwrap_or_default();
+        format!("127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n{address}\t{name}{short}\n")
     });
     deploy.options.network.hosts(gateway).fold(usual, |text, (name, address)| format!("{text}{address}\t{name}\n"))
 }

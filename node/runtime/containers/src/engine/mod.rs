@@ -4,6 +4,7 @@
 pub mod docker;
 pub(crate) mod etc;
 pub mod kubernetes;
+mod network;
 pub mod runc;
 
 use std::any::Any;
@@ -54,6 +55,17 @@ pub trait Engine: Any + Send + Sync {
 
     /// Creates a container; the engine's id for it.
     async fn create(&self, spec: &Spec) -> Result<String, ErrorKind>;
+
+    /// Whether the engine binds a container's ports itself whenever it runs: Docker does for one that an earlier release has created,
+    /// until [`Self::renew`] or [`Self::start`] has taken it off Docker's network.
+    async fn holds_ports(&self, _found: &Container) -> bool {
+        false
+    }
+
+    /// Creates an exited container of an earlier release again, with its files, if it needs that. Precedes [`Self::enter`].
+    async fn renew(&self, found: Container) -> Result<Container, ErrorKind> {
+        Ok(found)
+    }
 
     /// Runs a container from its beginning.
     async fn start(&self, found: &Container) -> Result<(), ErrorKind>;

@@ -1,4 +1,4 @@
-//! Connects the network namespaces that members share to the bridge, with their provider's address and ports, on any engine.
+//! Connects the network namespaces that members share to the bridge, with their provider's address, on any engine.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use futures::TryFutureExt;
 use godwit_dataplane::lan::Occasion;
 use godwit_dataplane::shared_namespace::SharedNamespace;
-use godwit_dataplane::veth::{plug, republish, unplug};
+use godwit_dataplane::veth::{plug, unplug};
 use godwit_protocol::{Address, ContainerId};
 use tokio::sync::Mutex;
 
@@ -18,7 +18,7 @@ use crate::{Deploy, ErrorKind};
 /// Held while a namespace is made or removed: members start side by side.
 static CHANGING: Mutex<()> = Mutex::const_new(());
 
-/// Stands for a container in the names of a namespace's veth and table of ports.
+/// Stands for a container in the name of a namespace's veth.
 fn link_id(address: Address) -> ContainerId {
     ContainerId((u128::from(address.0.to_bits()) << 80).to_be_bytes())
 }
@@ -48,19 +48,9 @@ impl Containers {
             )
             .await?;
         let (_turn, namespace) = (CHANGING.lock().await, self.namespace(&member.group, address));
-        let (thread, ports) = (namespace.open().await?, self.config.published_ports(&provider));
-        plug(link_id(address), address, &ports, &provider.options.network, self.config.range, thread.id).await?;
+        let thread = namespace.open().await?;
+        plug(link_id(address), address, &provider.options.network, self.config.range, thread.id).await?;
         Ok(Some(namespace.0))
-    }
-
-    /// Gives a shared namespace the ports of its provider's revision. The other members keep their connections.
-    pub(in crate::containers) async fn republish_shared(&self, deploy: &Deploy) -> Result<(), ErrorKind> {
-        if !deploy.options.group.as_ref().is_some_and(|group| group.provides_network) {
-            return Ok(());
-        }
-        let (_turn, ports) = (CHANGING.lock().await, self.config.published_ports(deploy));
-        Ok(republish(link_id(deploy.address), deploy.address, &ports, &deploy.options.network, self.config.range)
-            .await?)
     }
 
     pub(super) async fn close_network(&self, member: &MemberRecord) -> Result<(), ErrorKind> {

@@ -189,8 +189,7 @@ impl Containers {
         if !entry.intent.revives {
             self.note_member_layer(spec).await?;
         }
-        self.set_stopped_flag(container, code)?;
-        self.republish_shared(&spec.deploy).await
+        self.set_stopped_flag(container, code)
     }
 
     /// The directory of the writable layer of a container that does not run.
@@ -314,7 +313,7 @@ impl Containers {
             self.set_stopped_flag(container, if let State::Ended { code } = entry.old.state { code } else { 0 })?;
         }
         self.publish_withheld_of(container).await;
-        self.republish_shared(&spec.deploy).await
+        Ok(())
     }
 
     /// Removes the container that was set aside, and keeps the volumes that only it has.

@@ -1,15 +1,10 @@
-//! Gives the members of a group their shared volumes, and keeps Docker out of a network namespace that they share.
-
-use std::fs::{self, DirBuilder};
-use std::os::unix::fs::{DirBuilderExt, symlink};
+//! Gives the members of a group their shared volumes.
 
 use bollard::models::ContainerCreateBody;
-use godwit_os::file::WriteOptions;
 use tokio::sync::Mutex;
 
 use super::DockerRuntime;
-use crate::engine::etc;
-use crate::{Deploy, ErrorKind};
+use crate::Deploy;
 
 /// Begins Docker's name for a group's volume.
 const SHARED: &str = "godwit-";
@@ -32,42 +27,9 @@ impl DockerRuntime {
         named.map(|(name, at)| (format!("{SHARED}{mesh}-{group}-{:.32}", hashed(name)), at.clone())).collect()
     }
 
-    pub(super) fn join_group(&self, body: &mut ContainerCreateBody, deploy: &Deploy) -> Result<(), ErrorKind> {
-        let host = body.host_config.get_or_insert_default();
-        let binds = host.binds.get_or_insert_default();
+    pub(super) fn bind_group_volumes(&self, body: &mut ContainerCreateBody, deploy: &Deploy) {
+        let binds = body.host_config.get_or_insert_default().binds.get_or_insert_default();
         binds.extend(self.group_volumes(deploy).iter().map(|(name, at)| format!("{name}:{at}")));
-        if deploy.shares_network() {
-            binds.extend(self.write_host_names(deploy)?);
-            (host.network_mode, host.port_bindings) = (Some("none".into()), None);
-            (body.network_disabled, body.networking_config, body.exposed_ports) = (Some(true), None, None);
-        }
-        Ok(())
-    }
-
-    /// Writes the files that Docker gives only to containers with a network, and returns their binds.
-    fn write_host_names(&self, deploy: &Deploy) -> Result<Vec<String>, ErrorKind> {
-        let (directory, options) = (self.config.files_dir(deploy.container), &deploy.options);
-        DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(&directory)
-            .map_err(ErrorKind::io("create", &directory))?;
-        // Our OCI runtime looks for this link beside the source of `/etc/hostname`.
-        let link = directory.join(godwit_oci::HANDOFF_LINK);
-        let _ = fs::remove_file(&link);
-        symlink(self.work_dir(deploy.container).root(), &link).map_err(ErrorKind::io("create", &link))?;
-        let (mut binds, access) = (Vec::new(), if options.read_only { "ro" } else { "rw" });
-        for (name, text) in
-            [("hosts", etc::hosts(deploy, self.config.range.gateway())), ("hostname", etc::hostname(deploy) + "\n")]
-        {
-            let (path, at) = (directory.join(name), format!("/etc/{name}"));
-            if !options.host.binds_at(&at) && options.files.iter().all(|file| file.path != at) {
-                godwit_os::file::write(&path, text, WriteOptions::DURABLE.mode(0o644))
-                    .map_err(ErrorKind::io("write", &path))?;
-                binds.push(format!("{}:{at}:{access},z", path.display()));
-            }
-        }
-        Ok(binds)
     }
 
     /// Removes those volumes of a removed member that no other member has.

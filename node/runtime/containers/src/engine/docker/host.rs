@@ -22,7 +22,7 @@ pub(super) fn apply(body: &mut ContainerCreateBody, deploy: &Deploy, gateway: Ip
         config.network_mode = Some("none".into());
     }
     if !options.has_mesh_network() {
-        (config.dns, body.networking_config) = (Some(options.network.dns.clone()), None);
+        config.dns = Some(options.network.dns.clone());
         config.dns_search = Some(options.network.dns_search.clone());
         config.dns_options = Some(options.network.dns_options.clone());
     }

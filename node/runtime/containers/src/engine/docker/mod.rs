@@ -5,8 +5,8 @@
 //! so that it outlasts Docker's prunes.
 //!
 //! Docker has no API for a container's writable layer and log files, so godwit reads and writes them in Docker's data directory. It
-//! must see that directory under the same path, as root. Processes are dumped without Docker, and restored by our OCI runtime,
-//! which must be registered with it.
+//! must see that directory under the same path, as root. Processes are dumped without Docker. Our OCI runtime restores them, and
+//! connects each container to the bridge, so it must be registered with Docker.
 
 mod blobs;
 mod composed;
@@ -24,7 +24,8 @@ mod listing;
 mod load;
 mod login;
 mod logs;
-mod names;
+mod network;
+mod old_network;
 mod options;
 mod pruned;
 mod records;
@@ -49,10 +50,9 @@ use bollard::query_parameters::{StartContainerOptions, StopContainerOptionsBuild
 use bollard::{API_DEFAULT_VERSION, Docker};
 pub use composed::{ComposedContainer, ComposedMount, ComposedProject, NamedVolume};
 pub use create::RUNTIME;
-pub(crate) use create::{GATEWAY_MODE, NETWORK, routes_directly};
 pub use exposure::Exposure;
 use futures::stream::BoxStream;
-use godwit_dataplane::bridge_ports;
+use godwit_dataplane::veth;
 use godwit_options::HealthCheck;
 use godwit_os::deadline::scaled;
 use godwit_protocol::{Bytes, ContainerId, ImageId};
@@ -102,7 +102,7 @@ pub struct DockerRuntime {
 }
 
 impl DockerRuntime {
-    /// Finds the engine, and makes the mesh's network on it and in this machine's firewall.
+    /// Finds the engine, and makes the mesh's network on this machine.
     ///
     /// # Errors
     /// [`ErrorKind::Unreachable`] without an engine; [`ErrorKind::Network`] if the network cannot be made.
@@ -123,25 +123,22 @@ impl DockerRuntime {
         let (cgroups, runtime_seen, repairs, copies) = Default::default();
         let runtime =
             Self { docker, config, root, store, store_root, cgroups, listing, runtime_seen, shelter, repairs, copies };
-        runtime.ensure_network().await?;
+        if let Err(cause) = runtime.remove_old_network().await {
+            tracing::warn!(%cause, "cannot remove the Docker network of an earlier release");
+        }
+        veth::open(runtime.config.range).await?;
         // Not awaited: Docker answers nothing about a container that is arriving.
         // Its inspections also shelter the containers of earlier releases.
-        tokio::spawn(runtime.clone().redirect_all());
+        tokio::spawn(runtime.clone().connect_all());
         Ok(runtime)
     }
 
     async fn launch(&self, found: &Container) -> Result<(), ErrorKind> {
         self.check_linked(found)?;
-        self.link_handoff(found)?;
+        self.link_handoff(&found.id, found.spec()?.deploy.container)?;
         let started = self.docker.start_container(&found.id, None::<StartContainerOptions>).await;
         self.listing.invalidate();
-        started?;
-        if let Ok(spec) = found.spec()
-            && let Err(cause) = bridge_ports::delete_stale(spec.deploy.address.0).await
-        {
-            tracing::warn!(container = %spec.deploy.container, %cause, "cannot delete the veth of an earlier run");
-        }
-        Ok(())
+        Ok(started?)
     }
 
     fn work_dir(&self, container: ContainerId) -> WorkDir {
@@ -173,10 +170,19 @@ impl Engine for DockerRuntime {
         Self::create(self, spec).await
     }
 
+    async fn holds_ports(&self, found: &Container) -> bool {
+        self.is_on_old_network(&found.id).await.unwrap_or(false)
+    }
+
+    async fn renew(&self, found: Container) -> Result<Container, ErrorKind> {
+        self.change_over(found).await
+    }
+
     async fn start(&self, found: &Container) -> Result<(), ErrorKind> {
-        self.renew_resolv_conf(found).await?;
-        self.launch(found).await?;
-        self.redirect_if_running(&found.id).await;
+        let found = self.change_over(found.clone()).await?;
+        self.prepare_network(&found).await?;
+        self.launch(&found).await?;
+        self.connect_late(&found.id, &found.spec()?.deploy).await;
         if let Some(record) = self.shelter.find(&found.id).filter(|record| !self.has_registry(record)) {
             self.copy_image_of(&record);
         }
@@ -330,16 +336,14 @@ impl Engine for DockerRuntime {
     }
 
     async fn enter(&self, found: &Container) -> Result<Starting, ErrorKind> {
-        self.renew_resolv_conf(found).await?;
+        self.prepare_network(found).await?;
         // Our OCI runtime sees that the container is awaited, and the call lasts until it runs.
         let (engine, found) = (self.clone(), found.clone());
         Ok(tokio::spawn(async move { engine.launch(&found).await }))
     }
 
     async fn connect(&self, found: &Container, holder: u32) -> Result<(), ErrorKind> {
-        // The engine has made it.
-        self.redirect_embedded_dns(found, holder).await;
-        Ok(godwit_dataplane::lan::assign(self.config.range, &found.spec()?.deploy.options.network, holder).await?)
+        super::network::connect(&found.spec()?.deploy, self.config.range, holder).await
     }
 
     fn replay_to(&self, found: &Container, output: [File; 2]) -> Result<Output, ErrorKind> {

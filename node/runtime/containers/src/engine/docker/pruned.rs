@@ -1,21 +1,21 @@
-//! Undoes Docker's prunes: creates again each container that Docker has removed, with its image and the mesh's network.
+//! Undoes Docker's prunes: creates again each container that Docker has removed, with its image.
 //!
 //! Until that has succeeded the container is listed from its [record](super::shelter), and cannot start.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
 use bollard::models::ContainerSummary;
-use bollard::query_parameters::{ListContainersOptionsBuilder, RemoveContainerOptions};
-use godwit_dataplane::bridge_ports::BridgePorts;
+use bollard::query_parameters::ListContainersOptionsBuilder;
 use godwit_os::deadline::scaled;
 use godwit_protocol::ContainerId;
 use parking_lot::Mutex;
 
 use super::records::turn;
 use super::shelter::Record;
-use super::{DockerRuntime, LABEL_CONTAINER, LABEL_KEY, NETWORK, update};
+use super::{DockerRuntime, LABEL_CONTAINER, LABEL_KEY, update};
 use crate::blocking::TRANSFER;
 use crate::engine::Container;
 use crate::{ErrorKind, Spec, State};
@@ -26,7 +26,7 @@ const CREATING: Duration = Duration::from_secs(10);
 /// The pause after a failure, before the site tries again unasked, or pulls again.
 pub(super) const RETRY: Duration = Duration::from_secs(30);
 
-/// The attempts to create a container again while a prune is still removing its image or its network.
+/// The attempts to create a container again while a prune is still removing its image.
 const ATTEMPTS: u32 = 3;
 
 /// How long a container has been seen exited, or running after its arrival, before its image is copied. A handoff or a removal
@@ -46,8 +46,8 @@ pub(super) struct Repairs {
     pub unsheltered: Mutex<HashMap<String, Instant>>,
     /// Held by the task that repairs unasked.
     unasked: Arc<tokio::sync::Mutex<()>>,
-    /// Held while the mesh's network is looked for and created.
-    pub network: tokio::sync::Mutex<()>,
+    /// Set once no container is on [Docker's network](super::old_network).
+    pub has_left_old_network: AtomicBool,
 }
 
 /// The key of a container in Docker's list.
@@ -68,9 +68,6 @@ impl DockerRuntime {
         // Before Docker's list, which lacks a container that is created meanwhile.
         let recorded = self.shelter.select(is_asked);
         let wants_one = only.is_some() && !is_aside;
-        if wants_one && !recorded.is_empty() {
-            self.mend_network().await;
-        }
         let options = ListContainersOptionsBuilder::new().all(true).filters(&self.filters(only)).build();
         let listed = self.docker.list_containers(Some(options)).await?;
         let keys: BTreeSet<&String> = listed.iter().filter_map(key_of).collect();
@@ -141,19 +138,17 @@ impl DockerRuntime {
             self.copy_image_of(record);
         }
 
-        let lacks_network = !records.is_empty() && !BridgePorts::has_bridge();
         let is_due = |record: &Record| {
             (record.is_removed || !record.is_aside)
                 && !self.shelter.is_in_docker(&record.id)
                 && !self.has_failed(&record.key)
         };
         let gone: Vec<Record> = records.iter().filter(|record| is_due(record)).cloned().collect();
-        if (lacks_network || !gone.is_empty())
+        if !gone.is_empty()
             && let Ok(unasked) = Arc::clone(&self.repairs.unasked).try_lock_owned()
         {
             let engine = self.clone();
             tokio::spawn(async move {
-                engine.mend_network().await;
                 for record in gone {
                     if !record.is_removed {
                         engine.bring_back(&record.key).await;
@@ -177,38 +172,8 @@ impl DockerRuntime {
         earlier.is_none_or(|(_, earlier)| earlier != cause.to_string())
     }
 
-    /// Creates the mesh's network again, if a prune has removed it.
-    async fn mend_network(&self) {
-        if BridgePorts::has_bridge() || self.has_failed(NETWORK) {
-            return;
-        }
-        let cause = match self.ensure_network().await {
-            Ok(()) if BridgePorts::has_bridge() => return,
-            Ok(()) => ErrorKind::Network("Docker has the network, but its bridge is gone: restart Docker".into()),
-            Err(cause) => cause,
-        };
-        if self.note_failure(NETWORK, &cause) {
-            tracing::warn!(%cause, "cannot create the mesh's network again");
-        }
-    }
-
-    /// Removes from Docker the containers of a network that is gone, which it would never start. They are created again.
-    pub(super) async fn drop_stranded(&self) -> Result<(), ErrorKind> {
-        let filters = HashMap::from([("network", vec![NETWORK])]);
-        let options = ListContainersOptionsBuilder::new().all(true).filters(&filters).build();
-        for id in self.docker.list_containers(Some(options)).await?.into_iter().filter_map(|summary| summary.id) {
-            // The inspection shelters a container that an earlier release has created.
-            if self.inspect_id(&id).await.is_ok()
-                && self.shelter.find(&id).is_some_and(|record| self.has_files(&record))
-            {
-                drop(self.docker.remove_container(&id, None::<RemoveContainerOptions>).await);
-            }
-        }
-        Ok(())
-    }
-
     /// Whether a container's layer and volumes exist without Docker's container.
-    fn has_files(&self, record: &Record) -> bool {
+    pub(super) fn has_files(&self, record: &Record) -> bool {
         let exists = |name: &String| self.shelter.volume(name).is_some() || self.shelter.dockers_volume(name).exists();
         self.shelter.upper(&record.key).is_some() && record.volumes.iter().all(|(_, name)| exists(name))
     }
@@ -262,7 +227,7 @@ impl DockerRuntime {
         }
         let id = self.submit(&spec, body).await?;
         self.take_in(turn, record.container, &self.ask(&id).await?).await?;
-        tracing::info!(container = %record.container, "Docker had removed the container: created it again with its files");
+        tracing::info!(container = %record.container, "created the container again in Docker, with its files");
         Ok(())
     }
 }

@@ -9,6 +9,7 @@ use std::time::Instant;
 
 use bollard::errors::Error::DockerResponseServerError;
 use bollard::query_parameters::{ListContainersOptionsBuilder, RemoveContainerOptions, RemoveVolumeOptions};
+use godwit_dataplane::veth;
 use godwit_protocol::ContainerId;
 use tokio::sync::{Mutex, MutexGuard};
 
@@ -227,6 +228,12 @@ impl DockerRuntime {
                 Err(cause) => return self.mark_removed(container, key, false).await.and(Err(cause)),
             }
         }
+        // The veth of one that is set aside is its successor's by now.
+        if !record.is_aside
+            && let Err(cause) = veth::unplug(container).await
+        {
+            tracing::warn!(%container, %cause, "cannot delete a removed container's veth");
+        }
         self.finish_removal(record).await
     }
 
@@ -236,7 +243,9 @@ impl DockerRuntime {
 
     async fn remove_from_docker(&self, id: &str, with_volumes: bool) -> Result<(), ErrorKind> {
         let options = RemoveContainerOptions { v: with_volumes, force: true, link: false };
-        Ok(self.docker.remove_container(id, Some(options)).await?)
+        self.docker.remove_container(id, Some(options)).await?;
+        drop(std::fs::remove_file(self.endpoint_marker(id)));
+        Ok(())
     }
 
     /// Deletes the files of a container that is marked as removed, and that Docker lacks. Idempotent.

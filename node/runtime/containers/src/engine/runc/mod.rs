@@ -45,11 +45,11 @@ use godwit_dataplane::{resolver, veth};
 use godwit_oci::external::ContainerView;
 use godwit_options::HealthCheck;
 use godwit_os::deadline::scaled;
-use godwit_protocol::{Address, Bytes, ContainerId, ImageId};
+use godwit_protocol::{Bytes, ContainerId, ImageId};
 use images::Images;
 use tokio::process::Command;
 
-use super::{ASIDE, Container, Engine, Starting, UsageCounters};
+use super::{ASIDE, Container, Engine, Starting, UsageCounters, network};
 use crate::blocking::on_thread;
 use crate::config::Config;
 use crate::disk::list_dir;
@@ -58,7 +58,7 @@ use crate::logs::output::Output;
 use crate::logs::{flush, rotation};
 use crate::migration::work_dir::WorkDir;
 use crate::monitor::cgroup::Cgroup;
-use crate::{Deploy, ErrorKind, Layered, LogLine, Logs, NamedImage, Spec, State, oci_runtime};
+use crate::{ErrorKind, Layered, LogLine, Logs, NamedImage, Spec, State, oci_runtime};
 
 /// How long a container may take to end when it is asked to.
 pub(super) const GRACE: Duration = Duration::from_secs(10);
@@ -119,27 +119,6 @@ impl Runc {
             Ok(found.collect())
         })
         .await
-    }
-
-    /// What is taken would be found out too late: when the container that moves is started.
-    async fn check(&self, deploy: &Deploy) -> Result<(), ErrorKind> {
-        if !self.config.range.admits(deploy.address.0) {
-            let reason = format!("not a container address in {}", self.config.range);
-            return Err(ErrorKind::Route { address: deploy.address, reason });
-        }
-        let ports = self.config.published_ports(deploy);
-        for other in self.all().await?.iter().filter_map(|other| other.spec().ok()) {
-            let is_shared = deploy.shares_network() && other.deploy.group_key() == deploy.group_key();
-            if other.deploy.address == deploy.address && !is_shared {
-                return Err(ErrorKind::AddressTaken(Address(deploy.address.0)));
-            }
-            let site = |port: &crate::Port| (port.site, port.protocol);
-            let others = self.config.published_ports(&other.deploy);
-            if let Some(port) = ports.iter().find(|port| others.iter().any(|o| site(o) == site(port))) {
-                return Err(ErrorKind::PortTaken(port.site));
-            }
-        }
-        Ok(ports.iter().try_for_each(|port| port.check_free(&deploy.options.network))?)
     }
 
     /// All that a start takes but the container's processes.
@@ -266,7 +245,8 @@ impl Engine for Runc {
     }
 
     async fn create(&self, spec: &Spec) -> Result<String, ErrorKind> {
-        self.check(&spec.deploy).await?;
+        let others = self.all().await?.into_iter().filter_map(|other| Some(other.spec().ok()?.deploy));
+        network::check_address(&spec.deploy, self.config.range, others)?;
         let (engine, spec, id) = (self.clone(), spec.clone(), spec.deploy.container.to_string());
         on_thread(move || {
             let made = engine.make(&id, &spec);
@@ -450,12 +430,7 @@ impl Engine for Runc {
     }
 
     async fn connect(&self, found: &Container, holder: u32) -> Result<(), ErrorKind> {
-        let deploy = found.spec()?.deploy;
-        if !deploy.options.has_mesh_network() || deploy.shares_network() {
-            return Ok(());
-        }
-        let (ports, range) = (self.config.published_ports(&deploy), self.config.range);
-        Ok(veth::plug(deploy.container, deploy.address, &ports, &deploy.options.network, range, holder).await?)
+        network::connect(&found.spec()?.deploy, self.config.range, holder).await
     }
 
     fn replay_to(&self, found: &Container, _: [File; 2]) -> Result<Output, ErrorKind> {
