@@ -32,23 +32,21 @@ pub fn clear_namespaces(run: &std::path::Path) {
     drop(godwit_os::disk::remove_tree(run.join(godwit_oci::lan::MARKERS)));
 }
 
-/// Removes the site's firewall rules, routes and policy rules; without Docker its bridge, cgroups and AppArmor profile too.
-/// Docker's network stays for as long as stopped containers belong to it.
+/// Removes the site's firewall rules, routes, policy rules and bridge; with runc its cgroups and AppArmor profile too.
 pub async fn clear_kernel(engine: &EngineKind, range: Range) -> Result<(), ErrorKind> {
     iptables::close(range).await;
     let tables = nft::run(&["list", "tables"], "").await?;
     let ours = tables.lines().filter(|line| line.split(' ').nth(2).is_some_and(|name| name.starts_with("godwit")));
     nft::apply(&ours.map(|table| format!("delete {table}\n")).collect::<String>()).await?;
 
-    let (is_runc, has_bridge) = (*engine == EngineKind::Runc, !matches!(engine, EngineKind::Docker(_)));
     let flushed = netlink::session(None, async move |handle| {
         netlink::flush(&handle).await;
-        if has_bridge { netlink::delete_link(&handle, BRIDGE).await } else { Ok(()) }
+        netlink::delete_link(&handle, BRIDGE).await
     });
     if let Err(error) = flushed.await {
         tracing::warn!(%error, "some of the site's routes, or its bridge, may remain");
     }
-    if is_runc {
+    if *engine == EngineKind::Runc {
         // A cgroup that still has processes stays.
         conmon::cgroups().for_each(|cgroup| cgroup.ancestors().take(2).for_each(|it| drop(std::fs::remove_dir(it))));
         apparmor::unload()?;
