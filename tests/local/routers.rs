@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use godwit_tests::genesis::{Change, Settings};
 use godwit_tests::network::{Network, Ports};
 use godwit_tests::wait::LONG;
-use godwit_tests::{Mesh, Node, artifacts};
+use godwit_tests::{Mesh, Node, artifacts, setup};
 
 /// Two sites that everybody reaches, n1 and n2, and two that nobody reaches, n3 and n4, each behind a router of its own.
 fn mesh(dir: &Path, ports: Ports, settings: &Settings) -> Result<Mesh> {
@@ -63,4 +63,26 @@ fn sites_behind_routers_that_hide_ports_are_relayed_and_go_on_when_their_relay_d
         ensure!(second != first && ["n1", "n2"].contains(&second.as_str()), "{second} relays after {first}");
         Ok(())
     })
+}
+
+/// The first home has a private IPv4 address that leads nowhere, as behind DS-Lite, and the second has no IPv4.
+#[test]
+fn two_homes_that_share_only_ipv6_form_a_mesh_without_any_address_given() -> Result<()> {
+    let (dir, mut network) = (artifacts::scratch("routers-ipv6")?, Network::new()?);
+    let mut home = |number: u8, ipv4: &str, command: &[&str]| -> Result<Node> {
+        let node = Node::here(&format!("n{number}"), &dir.join(number.to_string()))?.on(network.host()?);
+        let ipv6 = format!("ip addr add 2001:db8:{number}::2/64 dev eth0 nodad; ip -6 route add default dev eth0");
+        artifacts::run(node.command("sh").args(["-euc", &format!("ip -4 addr flush dev eth0; {ipv6}; {ipv4}")]))?;
+        let mut godwit = node.command(artifacts::godwit()?);
+        godwit.args(["--config", &node.config()]).args(command).args(["--no-start", "--no-fix", "--name", &node.name]);
+        artifacts::run(godwit.args(setup::apart(&node, &Settings::usual()).flags()))?;
+        Ok(node)
+    };
+    let private = "ip addr add 192.168.1.10/24 dev eth0; ip route add default via 192.168.1.1";
+    let mut mesh = Mesh { nodes: Vec::new() };
+    mesh.add(home(1, private, &["up"])?)?;
+    let token = setup::invite(mesh.node(1), &[])?;
+    mesh.add(home(2, "true", &["join", &token])?)?;
+    ensure!(relay(mesh.node(1), mesh.node(2))?.is_none(), "it is relayed");
+    Ok(())
 }

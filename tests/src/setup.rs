@@ -27,16 +27,21 @@ pub fn command(node: &Node, arguments: &[&str], settings: &Settings) -> Result<C
         Place::Here(_) => {
             let listen = format!("/ip4/127.0.0.1/udp/{}/quic-v1", free_port()?);
             command.args(["--no-fix", "--address", "127.0.0.1", "--listen", &listen, "--api-listen", "127.0.0.1:0"]);
-            // This machine's engine, network and /run are not the test's.
-            (settings.clone().with("docker", format!("unix://{}", node.path("no-engine.sock"))))
-                .with("mdns", false)
-                .with("run_dir", "/tmp/godwit-tests")
-                .with("api_socket", node.socket())
-                .with("data_dir", node.data())
+            apart(node, settings)
         }
     };
     command.args(settings.flags());
     Ok(command)
+}
+
+/// The settings for a site on this machine, whose engine, network and /run are not the test's.
+#[must_use]
+pub fn apart(node: &Node, settings: &Settings) -> Settings {
+    (settings.clone().with("docker", format!("unix://{}", node.path("no-engine.sock"))))
+        .with("mdns", false)
+        .with("run_dir", "/tmp/godwit-tests")
+        .with("api_socket", node.socket())
+        .with("data_dir", node.data())
 }
 
 /// A new invitation's token.
