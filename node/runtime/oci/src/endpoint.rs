@@ -132,7 +132,15 @@ pub fn attach(veth: &str, bridge: &str) -> io::Result<()> {
 
 /// Adds the hook to the bundle of a container that has a marker. It runs in the host's namespaces.
 pub(crate) fn add_hook(bundle: &Path, handoff: &Path, id: &str) -> io::Result<()> {
-    hook::add(bundle, "createRuntime", HOOK, hook::marker(handoff, MARKERS, id))
+    hook::add(bundle, "createRuntime", HOOK, hook::marker(handoff, MARKERS, id), pass_on_defaults)
+}
+
+/// Gives the interface the sysctls for `default`. runc sets them after the hook, and so too late for the interface to inherit them.
+fn pass_on_defaults(config: &mut Value) {
+    let Some(sysctls) = config.pointer_mut("/linux/sysctl").and_then(Value::as_object_mut) else { return };
+    for (name, value) in sysctls.clone() {
+        sysctls.entry(name.replace(".conf.default.", &format!(".conf.{INTERFACE}."))).or_insert(value);
+    }
 }
 
 /// Runs as the hook, to which runc passes the container's state on the standard input.
@@ -141,4 +149,29 @@ pub(crate) fn apply(marker: &Path) -> io::Result<()> {
     let pid = state["pid"].as_u64().and_then(|pid| u32::try_from(pid).ok());
     let endpoint: Endpoint = serde_json::from_slice(&fs::read(marker)?)?;
     endpoint.connect(pid.ok_or_else(|| io::Error::other("runc has named no process"))?)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_marker_adds_the_hook_and_gives_the_interface_the_default_sysctls() {
+        let run = tempfile::tempdir().unwrap();
+        let (handoff, path) = (run.path().join("containers/id"), run.path().join("config.json"));
+        let before = json!({ "linux": { "sysctl": { "net.ipv4.conf.default.rp_filter": "1", "kernel.msgmax": "9" } } });
+        fs::write(&path, before.to_string()).unwrap();
+        let completed = || {
+            add_hook(run.path(), &handoff, "ab").unwrap();
+            serde_json::from_slice::<Value>(&fs::read(&path).unwrap()).unwrap()
+        };
+        assert_eq!(completed(), before);
+        let marker = run.path().join(MARKERS).join("ab");
+        fs::create_dir(run.path().join(MARKERS)).and_then(|()| fs::write(&marker, "")).unwrap();
+        let after = completed();
+        assert_eq!(after["hooks"]["createRuntime"][0]["args"], json!(["godwit-runtime", HOOK, marker]));
+        assert_eq!(after["linux"]["sysctl"]["net.ipv4.conf.eth0.rp_filter"], "1");
+    }
 }

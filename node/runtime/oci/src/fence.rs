@@ -155,7 +155,7 @@ fn marker_of(handoff: &Path) -> Option<PathBuf> {
 
 /// Adds the hook to the bundle of a container that has a marker.
 pub(crate) fn add_hook(bundle: &Path, handoff: &Path) -> io::Result<()> {
-    hook::add(bundle, "createContainer", HOOK, marker_of(handoff))
+    hook::add(bundle, "createContainer", HOOK, marker_of(handoff), |_| {})
 }
 
 #[cfg(test)]

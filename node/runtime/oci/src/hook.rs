@@ -10,8 +10,15 @@ pub(crate) fn marker(handoff: &Path, markers: &str, name: impl AsRef<Path>) -> O
     Some(handoff.parent()?.with_file_name(markers).join(name))
 }
 
-/// Has runc call `godwit-runtime NAME MARKER` at a stage such as `createContainer`, if there is such a marker.
-pub(crate) fn add(bundle: &Path, stage: &str, name: &str, marker: Option<PathBuf>) -> io::Result<()> {
+/// Has runc call `godwit-runtime NAME MARKER` at a stage such as `createContainer`, if there is such a marker. `edit` then changes the
+/// rest of the bundle's configuration.
+pub(crate) fn add(
+    bundle: &Path,
+    stage: &str,
+    name: &str,
+    marker: Option<PathBuf>,
+    edit: fn(&mut Value),
+) -> io::Result<()> {
     let Some(marker) = marker.filter(|marker| marker.exists()) else { return Ok(()) };
     // Edit the configuration as untyped JSON, which keeps the fields that `oci-spec` does not know.
     let path = bundle.join("config.json");
@@ -20,5 +27,6 @@ pub(crate) fn add(bundle: &Path, stage: &str, name: &str, marker: Option<PathBuf
     let hook = json!({ "path": env::current_exe()?, "args": ["godwit-runtime", name, marker], "env": [search] });
     let hooks = &mut config["hooks"][stage];
     *hooks = hooks.as_array().into_iter().flatten().cloned().chain([hook]).collect();
+    edit(&mut config);
     fs::write(path, config.to_string())
 }

@@ -12,6 +12,7 @@ use godwit_protocol::{ContainerId, ImageId};
 
 use super::Containers;
 use crate::blocking::{QUICK, SLOW, on_thread, within};
+use crate::engine::etc;
 use crate::migration::process::Init;
 use crate::{Answer, ErrorKind, State};
 
@@ -69,6 +70,8 @@ pub struct ContainerFiles {
     pub upper: Option<PathBuf>,
     pub volumes: Vec<PathBuf>,
     log: PathBuf,
+    /// The site's directory of its files. With Docker its `/etc/hosts` is there, and otherwise beside the log.
+    files: PathBuf,
     /// The directory of its checkpoint, if it sleeps.
     checkpoint: Option<PathBuf>,
 }
@@ -80,8 +83,8 @@ impl ContainerFiles {
 
     /// Frees the blocks that it has allocated and not written. It must not run meanwhile. Blocks.
     pub fn release_preallocated(&self) {
-        let bound = ["hosts", "hostname", "resolv.conf"].map(|name| self.log.with_file_name(name));
-        self.trees().chain(&bound).for_each(|path| drop(godwit_os::disk::release_preallocated(path)));
+        let bound = etc::NAMES.map(|name| [self.log.with_file_name(name), self.files.join(name)]);
+        self.trees().chain(bound.iter().flatten()).for_each(|path| drop(godwit_os::disk::release_preallocated(path)));
     }
 
     /// Measures its layer, volumes and deleted files. Blocks.
@@ -91,10 +94,11 @@ impl ContainerFiles {
             + measure_deleted(pids.into_iter().flatten().copied())
     }
 
-    /// Measures its logs and the files beside them, such as its `/etc/hosts`, to which it can write. Blocks.
+    /// Measures its logs and the files beside them, and those such as its `/etc/hosts` to which it can write. Blocks.
     pub fn measure_logs(&self) -> DiskUsage {
         let entries = self.log.parent().into_iter().flat_map(fs::read_dir).flatten().flatten();
-        let files = entries.flat_map(|entry| entry.metadata()).filter(fs::Metadata::is_file);
+        let bound = etc::NAMES.map(|name| self.files.join(name).symlink_metadata());
+        let files = entries.map(|entry| entry.metadata()).chain(bound).flatten().filter(fs::Metadata::is_file);
         DiskUsage::of_bytes(files.map(|file| file.blocks() * 512 / file.nlink().max(1)).sum())
     }
 }
@@ -175,6 +179,7 @@ impl Containers {
                 upper: found.upper(),
                 volumes: found.volumes.into_iter().map(|(_, path)| path).collect(),
                 log: found.log,
+                files: self.config.files_dir(container),
                 checkpoint: Some(self.sleepers.checkpoint(container).0).filter(|dir| dir.exists()),
             });
         }

@@ -8,6 +8,9 @@ use godwit_options::HostNamespace;
 
 use crate::Deploy;
 
+/// The files' names.
+pub(crate) const NAMES: [&str; 3] = ["hosts", "hostname", "resolv.conf"];
+
 /// The name and content of each file.
 pub(crate) fn files(deploy: &Deploy, name_servers: &[String], gateway: Ipv4Addr) -> [(&'static str, String); 3] {
     let own = &deploy.options.network.dns;

@@ -28,7 +28,7 @@ impl DockerRuntime {
         host.network_mode = Some("none".into());
         let (directory, access) =
             (self.config.files_dir(deploy.container), if options.read_only { "ro" } else { "rw" });
-        for name in ["hosts", "hostname", "resolv.conf"] {
+        for name in etc::NAMES {
             let at = format!("/etc/{name}");
             if !options.host.binds_at(&at) && options.carried().all(|(path, _)| *path != at) {
                 host.binds.get_or_insert_default().push(format!("{}:{at}:{access},z", directory.join(name).display()));

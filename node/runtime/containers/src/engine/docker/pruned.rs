@@ -225,6 +225,7 @@ impl DockerRuntime {
         if !self.shelter.get(key).is_some_and(|present| is_wanted(&present) && present.id == record.id) {
             return Ok(());
         }
+        drop(std::fs::remove_file(self.endpoint_marker(&record.id)));
         let id = self.submit(&spec, body).await?;
         self.take_in(turn, record.container, &self.ask(&id).await?).await?;
         tracing::info!(container = %record.container, "created the container again in Docker, with its files");
