@@ -18,8 +18,8 @@ fn what_is_done_behind_godwits_back_is_seen_and_costs_no_container() -> Result<(
     a_signal_without_a_name_does_not_end_it(&mesh, &workload)?;
     a_route_that_was_flushed_comes_back(&mesh, &container, &workload)?;
     what_the_engine_was_told_to_remove_has_failed(&mesh)?;
-    // As whoever frees space does; the next container needs it.
-    mesh.node(2).site().shell("docker network rm godwit")?;
+    mesh.node(2).site().shell("ip link delete godwit0")?;
+    mesh.until("the bridge is back", LONG, |mesh| mesh.node(2).site().shell("ip link show godwit0"))?;
     mesh.deploy(mesh.node(2), mesh.node(3), &Load::new("again", 8)).map(drop)
 }
 

@@ -251,7 +251,7 @@ fn a_checkpoint_that_cannot_be_resumed_is_kept_unless_its_container_has_run() ->
 }
 
 #[test]
-fn a_container_that_docker_would_start_without_our_runtime_stays_awake() -> Result<()> {
+fn a_docker_without_our_runtime_gets_no_container_and_the_remedy_is_named() -> Result<()> {
     let mesh = Mesh::joined_in_lab(&[], &[Settings::usual()])?;
     let (node, site) = (mesh.node(1), mesh.node(1).site());
     let rename_runtime = |from: &str, to: &str| {
@@ -263,10 +263,9 @@ fn a_container_that_docker_would_start_without_our_runtime_stays_awake() -> Resu
     rename_runtime("godwit", "other")?;
     // The daemon believes Docker's last answer for this long.
     std::thread::sleep(std::time::Duration::from_secs(3));
-    let (_, workload) = mesh.deploy(node, node, &Load::new("early", 4))?;
-    let before = workload.remember()?;
+    load_image(site)?;
+    let refusal = node.say(&["deploy", IMAGE]).err().context("it is deployed")?;
+    ensure!(format!("{refusal:#}").contains("godwit doctor --fix"), "{refusal:#}");
     rename_runtime("other", "godwit")?;
-    let refusal = node.say(&["sleep", "early"]).err().context("it sleeps")?;
-    ensure!(format!("{refusal:#}").contains("created before"), "{refusal:#}");
-    workload.check(&before)
+    mesh.deploy(node, node, &Load::new("later", 4)).map(drop)
 }

@@ -88,18 +88,7 @@ fn containers_stay_reachable_when_docker_is_upgraded_to_28_or_newer() -> Result<
     let (_, workload) = mesh.deploy(host, mesh.node(1), &Load::new("old", 8))?;
     lab.adjust(2, &["--newest-docker", "2"])?;
     host.power_cycle().map_err(|why| mesh.explained(why))?;
-    mesh.until("it is reached through the other site", LONG, |_| workload.count())?;
-    let network = doctor(host, "engine: network")?;
-    ensure!(network["verdict"] == "warn", "{network}");
-
-    host.say(&["rm", "--force", "old"])?;
-    host.stop()?;
-    host.start()?;
-    mesh.until("the unused network is created again", LONG, |_| {
-        let network = doctor(host, "engine: network")?;
-        ensure!(network["verdict"] == "pass", "{network}");
-        Ok(())
-    })
+    mesh.until("it is reached through the other site", LONG, |_| workload.count()).map(drop)
 }
 
 #[test]
@@ -114,8 +103,7 @@ fn a_container_arrives_at_a_docker_without_forwarding_with_another_containerd_ro
     let before = workload.remember()?;
     mesh.moves("guest", "s1", "s2")?;
     workload.check(&before)?;
-    let has_ipv6 = target.shell("docker network inspect -f '{{.EnableIPv6}}' godwit")?;
-    ensure!(has_ipv6.trim() == "true", "the network has no IPv6");
+    target.shell("nsenter --target $(pgrep -x workload) --net ip -6 address show eth0 scope global | grep inet6")?;
     let store = doctor(mesh.node(2), "engine: image store")?;
     ensure!(store["found"] == "/var/lib/docker/elsewhere", "{store}");
     Ok(())

@@ -8,7 +8,7 @@ use godwit_tests::genesis::{self, Settings};
 use godwit_tests::mesh::Load;
 use godwit_tests::upgrade::{amend, refusal};
 use godwit_tests::wait::LONG;
-use godwit_tests::{Lab, Mesh, Node, artifacts, workload};
+use godwit_tests::{Lab, Mesh, Node, Workload, artifacts, workload};
 use serde_json::Value;
 
 use crate::early::was_early;
@@ -62,6 +62,38 @@ fn follows_rules(mesh: &Mesh, rules: u64) -> Result<()> {
     Ok(())
 }
 
+/// The site's last container on Docker's network leaves that at its next start, and then outlasts the network's removal.
+fn leaves_dockers_network(mesh: &Mesh, node: &Node, staying: &Workload) -> Result<()> {
+    let (site, id) = (node.site(), "$(docker ps -qf name=staying)");
+    let on_network = || site.shell("docker ps --all --filter network=godwit --format '{{.Names}}'");
+    let has_its_files = || {
+        let kept = mesh.until("it answers", LONG, |_| staying.acknowledged())?;
+        let layer = site.shell(&format!("cat /proc/$(docker inspect -f '{{{{.State.Pid}}}}' {id})/root/layer"))?;
+        ensure!(kept == [3] && layer.trim() == "kept", "`staying` has {kept:?} and {layer:?}");
+        Ok(())
+    };
+    let old = on_network()?;
+    ensure!(old.lines().count() == 1 && old.contains("staying"), "on Docker's network are {old}");
+    node.say(&["restart", "staying"])?;
+    ensure!(on_network()?.trim().is_empty(), "it is still on Docker's network");
+    has_its_files()?;
+
+    let before = staying.count()?;
+    site.shell("docker network rm godwit")?;
+    let after = mesh.until("it answers on the new bridge", LONG, |_| staying.count())?;
+    ensure!(after.instance == before.instance, "it has started anew");
+
+    // By hand, and without the site.
+    node.stop()?;
+    site.shell(&format!("docker restart {id}"))?;
+    site.shell(&format!(
+        "nsenter --target $(docker inspect -f '{{{{.State.Pid}}}}' {id}) --net ip route | grep default"
+    ))?;
+    node.start()?;
+    await_return(mesh, node)?;
+    has_its_files()
+}
+
 #[test]
 fn a_mesh_of_the_last_release_is_upgraded_site_by_site_under_load_and_loses_nothing() -> Result<()> {
     let lab = Lab::up(3, &[])?;
@@ -73,7 +105,14 @@ fn a_mesh_of_the_last_release_is_upgraded_site_by_site_under_load_and_loses_noth
     follows_rules(&mesh, 5)?;
     let [s1, s2, s3] = [1, 2, 3].map(|number| mesh.node(number));
 
-    let (_, workload) = mesh.deploy(s1, s3, &Load::new("busy", 16).with("-v", "busy:/data"))?;
+    let (_, workload) = mesh.deploy(s1, s3, &Load::new("busy", 16).with("-v", "busy:/data").with("-p", "8080:8080"))?;
+    let (_, staying) = mesh.deploy(s1, s3, &Load::new("staying", 1).with("-v", "staying:/data"))?;
+    let (_, sleeper) = mesh.deploy(s1, s3, &Load::new("sleeper", 1))?;
+    staying.acknowledge(3)?;
+    s1.site()
+        .shell("echo kept >/proc/$(docker inspect -f '{{.State.Pid}}' $(docker ps -qf name=staying))/root/layer")?;
+    let (published, asleep) = (Workload::published_at(s1.site())?, sleeper.remember()?);
+    s1.say(&["sleep", "sleeper"])?;
     let (_, stopped) = mesh.deploy(s2, s3, &Load::new("stopped", 1).with("-v", "stopped:/data"))?;
     workload.acknowledge(1)?;
     stopped.acknowledge(2)?;
@@ -81,12 +120,14 @@ fn a_mesh_of_the_last_release_is_upgraded_site_by_site_under_load_and_loses_noth
     let (probe, asking, before) = (workload.probe()?, workload.ask_on(false, 20)?, workload.remember()?);
     let moves = |from: &Node, to: &Node| {
         mesh.moves_and_settles("busy", &from.name, &to.name)?;
+        mesh.until("its port answers", LONG, |_| published.count())?;
         workload.check(&before).map_err(|why| mesh.explained(why))
     };
 
     // The owner is upgraded under its container, which then moves to an old site and back.
     install_this_release(&mesh, s1)?;
     workload.check(&before)?;
+    published.check(&before)?;
     moves(s1, s2)?;
     moves(s2, s1)?;
     let said = refusal(s1, &["upgrade"])?;
@@ -100,6 +141,13 @@ fn a_mesh_of_the_last_release_is_upgraded_site_by_site_under_load_and_loses_noth
     let answers = asking.finish()?;
     ensure!((answers.connections, answers.failed) == (1, 0), "{answers:?}");
     ensure!(workload.acknowledged()? == [1], "`busy` has lost its file");
+
+    mesh.until("a packet wakes the sleeper", LONG, |_| sleeper.count())?;
+    leaves_dockers_network(&mesh, s1, &staying)?;
+    sleeper.check(&asleep).map_err(|why| mesh.explained(why))?;
+
+    // A site that started with an empty bridge has removed the network itself.
+    s2.site().shell("! docker network inspect godwit")?;
 
     // The files that the last release has left in Docker are out of reach of its prunes.
     s2.site().shell("docker system prune --all --force && docker volume prune --all --force")?;
@@ -203,10 +251,11 @@ fn applies_unchanged_since(rules: &str, settings: &Settings) -> Result<()> {
     mesh.until("the site is healthy", LONG, |_| node.get("/v1/health"))?;
     workload::load_image(node.site())?;
     node.put("/tmp/compose.yaml", PROJECT.replace("IMAGE", workload::IMAGE).as_bytes())?;
-    let applies = |flags: &[&str], action: &str| {
+    let applies = |flags: &[&str], action: &str| -> Result<bool> {
         let changes: Value = node.ask(&[&["apply", "-f", "/tmp/compose.yaml"], flags].concat())?;
         ensure!(changes[0]["action"] == action, "expected {action}: {changes}");
-        node.site().shell("docker port $(docker ps -q) 8080").map(|hosts| hosts.contains(":8080"))
+        let spec: Value = node.ask(&["inspect", "shop-a"])?;
+        Ok(spec["ports"].as_array().context("no ports")?.iter().any(|port| port["host"] == 8080))
     };
     applies(&[], "created")?;
     install_this_release(&mesh, node)?;

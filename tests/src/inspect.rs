@@ -89,7 +89,7 @@ const NONE: &[(&str, &str)] = &[
         ! -name api.sock ! -path '/run/godwit/runc*' ! -path /run/godwit/containers ! -path /run/godwit/handoffs ! -path /run/godwit/sleep \
         ! -path /run/godwit/members ! -path /run/godwit/networks ! -path /run/godwit/owed ! -path '/run/godwit/devices*' \
         ! -path /run/godwit/exec ! -path /run/godwit/fences ! -path /run/godwit/recovering ! -path '/run/godwit/needs*' \
-        ! -path '/run/godwit/exposed*' ! -path '/run/godwit/baselines*' ! -path /run/godwit/boot ! -path /run/godwit/running 2>/dev/null | head -n 5",
+        ! -path '/run/godwit/endpoints*' ! -path '/run/godwit/exposed*' ! -path '/run/godwit/baselines*' ! -path /run/godwit/boot ! -path /run/godwit/running 2>/dev/null | head -n 5",
     ),
     (
         // Behind each way into the tunnel lies one, for when that is gone.
@@ -117,9 +117,9 @@ const DOCKER_NONE: &[(&str, &str)] = &[
     ),
     (
         "locks of CRIU in networks",
-        "for file in /run/docker/netns/*; do
-           nsenter --net=$file nft list tables 2>/dev/null | grep -i criu
-           nsenter --net=$file iptables-save 2>/dev/null | grep -i criu
+        "for pid in $(docker ps -q | xargs -r docker inspect -f '{{.State.Pid}}'); do
+           nsenter --target $pid --net nft list tables 2>/dev/null | grep -i criu
+           nsenter --target $pid --net iptables-save 2>/dev/null | grep -i criu
          done; nft list tables | grep -i criu; iptables-save | grep -i criu",
     ),
 ];
@@ -131,14 +131,7 @@ const DOCKER_ONE_EACH: &[(&str, &str)] = &[
     ("folders of containers", "ls /var/lib/docker/containers"),
     ("tasks of containerd", "ls /run/docker/containerd/daemon/io.containerd.runtime.v2.task/moby 2>/dev/null"),
     ("shims", "pgrep -f '^[^ ]*containerd-shim'"),
-    // Docker unmounts them at once, and removes the empty files once a minute.
-    ("network namespaces", "awk '$2 ~ \"^/run/docker/netns/\" && $2 !~ \"default$\" { print $2 }' /proc/mounts"),
-    // Not their cables: those of a container that ends while its engine is dead stay until the kernel has given up its last
-    // TCP connections, for some two minutes.
-    (
-        "members of networks",
-        "docker network inspect $(docker network ls -q) -f '{{range .Containers}}{{.Name}} {{end}}' | tr ' ' '\\n' | grep .",
-    ),
+    ("cables", "ls /sys/class/net | grep '^gw'"),
     ("cgroups", "find /sys/fs/cgroup -type d -regextype egrep -regex '.*/[0-9a-f]{64}' -printf '%f\\n' | sort -u"),
 ];
 
@@ -177,7 +170,7 @@ docker ps -a --no-trunc; runc --root /run/godwit/runc list
 ps -eo pid,ppid,stat,wchan:20,lstart,args --forest
 ps -eLo pid,tid,stat,wchan:30,comm | grep -E 'godwit|docker|criu'
 ip -4 route show table all proto 103; ip -br link; ip -br addr
-ls /run/docker/netns; nft list tables; iptables-save
+nft list tables; iptables-save
 find /run/godwit /var/lib/godwit/handoffs
 find /sys/fs/cgroup -type d -regextype egrep -regex '.*/[0-9a-f]{64}'
 df; cat /proc/mounts

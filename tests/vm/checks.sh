@@ -217,7 +217,6 @@ runc_engine_confines_containers() {
   on 2 'dpkg --install debs/conmon/*.deb
     systemctl stop godwit
     godwit teardown
-    docker network rm godwit
     echo Y | tee /sys/module/overlay/parameters/metacopy /sys/module/overlay/parameters/redirect_dir
     echo "engine = \"runc\"" >>/etc/godwit/godwit.toml
     godwit doctor --fix || true
