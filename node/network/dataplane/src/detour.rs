@@ -7,34 +7,17 @@
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
-use std::time::{Duration, Instant};
-
-use rtnetlink::Handle;
-use rtnetlink::packet_route::AddressFamily;
 
 use super::bridge_ports::BridgePorts;
 use super::conntrack::{self, Flow};
+use super::firewall::{Firewall, Table, hook, mark};
 use super::interface::BRIDGE;
-use super::netlink::{METRIC_DEVICE, add_mark_rule, default_route, replace};
-use super::{Range, nft};
 use crate::{Error, Port, Protocol};
 
-const TABLE: &str = "godwit-detours";
+const SECTION: &str = "godwit-detours";
 
 /// The bit of a connection's mark which says that it was dialled at a container's address, and not at a published port.
 const MARK: u32 = 0x0800_0000;
-
-/// The routing table for ARP requests whose packet mark has that bit.
-const ARP_ROUTES: u32 = 104;
-
-/// Adds the route for [`proxy_arp`]. No packet takes it.
-pub(super) async fn open(handle: &Handle, range: Range, device: u32) -> Result<(), Error> {
-    let failed = |error: &dyn std::error::Error| Error::Network(format!("add the route for proxy ARP: {error}"));
-    let route = default_route(AddressFamily::Inet, ARP_ROUTES).destination_prefix(range.network.into(), range.prefix);
-    let route = route.map_err(|error| failed(&error))?.priority(METRIC_DEVICE).output_interface(device);
-    replace(handle, route).await.map_err(|error| failed(&error))?;
-    add_mark_rule(handle, AddressFamily::Inet, ARP_ROUTES, MARK).await.map_err(|error| failed(&error))
-}
 
 /// The match of a connection through a published port.
 pub(super) fn through_port() -> String {
@@ -44,15 +27,12 @@ pub(super) fn through_port() -> String {
 /// The bits of a client's port that choose its server. Linux prefers even ports, so the lowest is left out.
 const PORT_BITS: usize = 0xfe;
 
-/// The interval at which unchanged rules are installed again, because a reload of the host's firewall removes them.
-const REINSTALL: Duration = Duration::from_secs(30);
-
 /// The match of a new connection's first packet. Conntrack also takes the later segments of a moved connection for new ones.
 const BEGINNINGS: [(Protocol, &str); 2] =
     [(Protocol::Tcp, "tcp flags & (syn | ack) == syn"), (Protocol::Udp, "meta l4proto udp")];
 
 /// Addresses whose new connections go elsewhere.
-#[derive(Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Detour {
     /// This site's containers reach a fleet's `chosen` members in place of the `absent` ones. Its `members` still reach each other.
     Fleet { members: Vec<Ipv4Addr>, absent: Vec<Ipv4Addr>, chosen: Vec<Ipv4Addr> },
@@ -61,39 +41,28 @@ pub enum Detour {
 }
 
 /// The detours in the kernel.
-#[derive(Default)]
 pub struct Detours {
-    /// Their rules, with the time of their installation; none if they are unknown.
-    installed: Option<(String, Instant)>,
+    firewall: Firewall,
+    /// Those that were installed last; none if they are unknown.
+    installed: Option<Vec<Detour>>,
     /// The addresses that they avoid.
     avoided: BTreeSet<Ipv4Addr>,
 }
 
 impl Detours {
+    pub const fn new(firewall: Firewall) -> Self {
+        Self { firewall, installed: None, avoided: BTreeSet::new() }
+    }
+
     /// Replaces the rules. It changes nothing on a host without the mesh's bridge.
     pub async fn set(&mut self, detours: &[Detour]) -> Result<(), Error> {
-        let rules: String = detours.iter().map(Detour::rules).collect();
-        let is_current = self
-            .installed
-            .as_ref()
-            .is_some_and(|(old, at)| *old == rules && (rules.is_empty() || at.elapsed() < REINSTALL));
-        if is_current || !BridgePorts::has_bridge() {
+        if self.installed.as_deref() == Some(detours) || !BridgePorts::has_bridge() {
             return Ok(());
         }
-        let avoided: BTreeSet<_> = detours.iter().flat_map(Detour::avoided).copied().collect();
-        let mut script =
-            ["ip", "bridge"].map(|family| format!("table {family} {TABLE}\ndelete table {family} {TABLE}\n")).concat();
-        if !rules.is_empty() {
-            script += &format!(
-                "table ip {TABLE} {{\nchain detours {{\n{rules}}}\n\
-                 chain others {{\ntype nat hook prerouting priority dstnat - 6;\njump detours\n}}\n\
-                 chain own {{\ntype nat hook output priority -106;\nip saddr != 127.0.0.0/8 jump detours\n}}\n}}\n"
-            );
-            script += &proxy_arp(&avoided);
-        }
-        nft::apply(&script).await?;
-        self.installed = Some((rules, Instant::now()));
-        let before = std::mem::replace(&mut self.avoided, avoided);
+        self.installed = None;
+        self.firewall.update(SECTION, |wanted| wanted.detours = Some(detours.to_vec())).await?;
+        self.installed = Some(detours.to_vec());
+        let before = std::mem::replace(&mut self.avoided, avoided(detours));
         let changed = &before ^ &self.avoided;
         if !changed.is_empty() {
             // A UDP flow keeps its first server for as long as its client sends.
@@ -141,13 +110,29 @@ impl Detour {
     }
 }
 
-/// Has the bridge answer ARP for containers that may not run. Proxy ARP needs a route to another device, which the mark selects.
-fn proxy_arp(addresses: &BTreeSet<Ipv4Addr>) -> String {
-    let addresses = Vec::from_iter(addresses.iter().map(ToString::to_string)).join(", ");
-    format!(
-        "table bridge {TABLE} {{\nchain requests {{\ntype filter hook input priority filter;\n\
-         arp operation request arp daddr ip {{ {addresses} }} meta mark set meta mark | {MARK}\n}}\n}}\n"
-    )
+fn avoided(detours: &[Detour]) -> BTreeSet<Ipv4Addr> {
+    detours.iter().flat_map(Detour::avoided).copied().collect()
+}
+
+/// The table that translates, and the one that has the bridge answer ARP for containers that may not run. Proxy ARP needs a route to
+/// another device, and the mark of replies selects one into the tunnel.
+pub(crate) fn tables(detours: &[Detour]) -> [Table; 2] {
+    let rules: String = detours.iter().map(Detour::rules).collect();
+    let translation = format!(
+        "chain detours {{\n{rules}}}\nchain from-others {{\n{}\njump detours\n}}\n\
+         chain from-host {{\n{}\nip saddr != 127.0.0.0/8 jump detours\n}}\n",
+        hook::DETOURS,
+        hook::DETOURS_OUTPUT
+    );
+    let proxy_arp = format!(
+        "chain proxy-arp {{\n{}\narp operation request arp daddr ip {} meta mark set meta mark | {}\n}}\n",
+        hook::BRIDGE_INPUT,
+        super::nft::list(avoided(detours)),
+        mark::REPLY
+    );
+    [("ip", translation), ("bridge", proxy_arp)].map(|(family, body)| {
+        Table::new(format!("{family} {SECTION}"), if rules.is_empty() { "" } else { body.as_str() })
+    })
 }
 
 /// The expression that chooses one of up to 128 servers by the client's port; none without servers. It needs no further module

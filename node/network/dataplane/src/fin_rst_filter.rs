@@ -5,21 +5,17 @@
 //! them and notify the peers. The rule drops FIN and RST while the route to their sender does not lead to the bridge. A container
 //! that does resume retransmits them.
 
+use super::firewall::{Table, hook};
 use super::interface::BRIDGE;
-use super::nft;
-use crate::Error;
 
-/// Sets the rule, in place of the previous process's.
-pub async fn install() -> Result<(), Error> {
-    // Before connections are tracked: the end of one would be remembered.
-    let rules = format!(
-        "table inet {BRIDGE} {{ chain farewell {{ type filter hook prerouting priority raw; }}; }}\n\
-         flush chain inet {BRIDGE} farewell\n\
-         table inet {BRIDGE} {{ chain farewell {{\n\
-         iifname {BRIDGE} tcp flags & (fin | rst) != 0 fib saddr . iif oif missing drop\n\
-         }}; }}\n"
+/// The rule precedes conntrack, which would remember the end of a connection. Not every kernel has it (`NFT_FIB_INET`).
+pub(crate) fn table() -> Table {
+    let body = format!(
+        "chain drop-fin-and-rst {{\n{}\niifname {BRIDGE} tcp flags & (fin | rst) != 0 fib saddr . iif oif missing drop\n}}\n",
+        hook::UNTRACKED
     );
-    nft::apply(&rules).await
+    Table::new("inet godwit-unresumed", body)
+        .optional("killing a restored container before it resumes closes its connections")
 }
 
 #[cfg(test)]
@@ -30,7 +26,6 @@ mod tests {
 
     use godwit_protocol::Address;
 
-    use super::*;
     use crate::testing::{Namespace, RANGE, connect, inside};
     use crate::{NextHop, Routes};
 
@@ -57,9 +52,7 @@ mod tests {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
             runtime.block_on(async {
                 let routes = Routes::open(RANGE).expect("netlink");
-                for _ in 0..2 {
-                    install().await.expect("nftables is there");
-                }
+                routes.firewall().open("godwit-unresumed", |_| ()).await.expect("nftables is there");
                 let address = Address("10.50.0.2".parse().expect("an address"));
                 let ((mut first, ended), (mut second, ends)) = (reach(), reach());
                 routes.set(address, NextHop::Nowhere).await.expect("held");

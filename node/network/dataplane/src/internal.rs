@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 use super::NOTICE_PORT;
+use super::firewall::hook;
 use super::interface::BRIDGE;
 use super::nft::set;
 use super::range::Range;
@@ -38,7 +39,7 @@ pub(super) fn chains(
     ]
     .concat();
     let (six, gateway, dns) = (format!("{}/64", range.six), range.gateway(), godwit_dns::PORT);
-    let by_port = super::detour::through_port();
+    let (by_port, forward, input) = (super::detour::through_port(), hook::ISOLATION_FORWARD, hook::ISOLATION_INPUT);
     let from_port = "ip saddr . meta l4proto . th sport @served";
     let replies = format!(
         "ct direction reply accept\n{from_port} meta l4proto udp accept\n{from_port} tcp flags & (syn | ack) != syn accept"
@@ -52,10 +53,10 @@ pub(super) fn chains(
          ip daddr . meta l4proto . th dport @served accept\ndrop\n}}\n\
          chain to-host {{\n{replies}\nmeta l4proto ipv6-icmp accept\n\
          ip daddr {gateway} meta l4proto {{ tcp, udp }} th dport {dns} accept\nip daddr {gateway} udp dport {NOTICE_PORT} accept\ngoto refuse\n}}\n\
-         chain internal-forward {{\ntype filter hook forward priority filter - 10; policy accept;\n\
+         chain internal-forward {{\n{forward}\n\
          ip saddr @internal4 goto leaving\nip6 saddr @internal6 goto leaving\n\
          ip daddr @internal4 ip saddr != {range} goto entering\nip6 daddr @internal6 ip6 saddr != {six} goto entering\n}}\n\
-         chain internal-input {{\ntype filter hook input priority filter - 10; policy accept;\n\
+         chain internal-input {{\n{input}\n\
          ip saddr @internal4 goto to-host\nip6 saddr @internal6 goto to-host\n}}\n"
     )
 }

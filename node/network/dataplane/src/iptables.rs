@@ -9,14 +9,18 @@ use godwit_os::deadline::program::{RunError, within};
 use godwit_os::deadline::scaled;
 use tokio::process::Command;
 
+use super::firewall::mark;
 use super::interface::BRIDGE;
 use super::nft::FIREWALL_DEADLINE;
-use super::packet_buffer;
 use super::range::Range;
+use super::{ipv6, packet_buffer, tunnel};
 use crate::Error;
 
 /// Where Docker wants what an operator says of forwarded packets: before all rules of its own.
 pub(crate) const DOCKER_CHAIN: &str = "DOCKER-USER";
+
+/// The chain in which Docker before version 29 drops the packets for its own networks. From version 28 on others do so too.
+const DOCKER_ISOLATION: &str = "DOCKER-ISOLATION-STAGE-2";
 
 /// Packets that no later rule may refuse: which end of theirs is in the mesh's range, and what else they are.
 type Passing = [(&'static str, &'static [&'static str])];
@@ -24,8 +28,8 @@ type Passing = [(&'static str, &'static [&'static str])];
 /// All, where nobody else lets them through.
 const ALL: &Passing = &[("-s", &[]), ("-d", &[])];
 
-/// Docker's own rules let containers reach all but its other networks: what those here begin is left to them. They would refuse
-/// answers to containers there, too, and ports that these have published.
+/// Those that precede Docker's rules, which would refuse answers to its containers, and the ports that these have published. A
+/// container's other new connections are accepted [behind those rules](behind_docker).
 const BESIDE_DOCKER: &Passing = &[
     ("-s", &["!", "-i", BRIDGE]),
     ("-s", &["-i", BRIDGE, "-m", "conntrack", "--ctstate", "ESTABLISHED,RELATED,DNAT"]),
@@ -43,9 +47,6 @@ const BEGINNINGS: [&[&str]; 4] = [
 
 /// A former rule for UDP, which can outlive an upgrade.
 const FORMER_BEGINNING: &[&str] = &["-p", "udp", "--dport", "0:1023"];
-
-/// The bit of a packet's mark by which the rules of a [LAN address](super::lan) have iptables accept it.
-pub(super) const LAN_MARK: &str = "0x20000000";
 
 /// One rule of `iptables` or `ip6tables`.
 struct Rule {
@@ -67,8 +68,13 @@ impl Rule {
 
     /// Runs `command` on it: `-C`, `-I`, `-A` or `-D`.
     async fn apply(&self, command: &str) -> Result<(), Error> {
+        self.apply_at(command, None).await
+    }
+
+    async fn apply_at(&self, command: &str, position: Option<&str>) -> Result<(), Error> {
         let arguments: Vec<&str> = ["-t", self.table, command, &self.chain]
             .into_iter()
+            .chain(position)
             .chain(self.matches.iter().map(String::as_str))
             .collect();
         let output = run(self.program, &arguments).await?;
@@ -92,30 +98,59 @@ impl Rule {
 
 /// Where a site's own rules belong beside Docker's. If that keeps no firewall (`"iptables": false`), or keeps it by
 /// nftables, it has no place for them: then it is the same as without Docker.
-pub async fn chain_beside_docker() -> Result<&'static str, Error> {
-    let asks = run("iptables", &["-C", "FORWARD", "-j", DOCKER_CHAIN]).await?;
+pub(crate) async fn chain_beside_docker(program: &str) -> Result<&'static str, Error> {
+    let asks = run(program, &["-C", "FORWARD", "-j", DOCKER_CHAIN]).await?;
     Ok(if asks.status.success() { DOCKER_CHAIN } else { "FORWARD" })
 }
 
-/// Accepts the mesh's packets in `chain`, and masquerades outgoing connections. Safe to repeat.
-pub async fn open(range: Range, chain: &str) -> Result<(), Error> {
-    for rule in forwarding(range, chain, if chain == DOCKER_CHAIN { BESIDE_DOCKER } else { ALL }) {
-        match rule.add("-I").await {
-            // Engines that keep no firewall for IPv6 have no such chain.
-            Err(error) if rule.program == "ip6tables" => tracing::debug!(%error, "network.ipv6"),
-            added => added?,
-        }
-    }
-    if chain == DOCKER_CHAIN {
-        // An earlier version's: it let containers here reach all ports of Docker's others.
-        for rule in forwarding(range, chain, &ALL[..1]) {
-            rule.delete().await;
-        }
-    }
+/// Accepts the mesh's packets, and masquerades outgoing connections. Safe to repeat.
+pub(crate) async fn open(range: Range) -> Result<(), Error> {
+    let [four, six] = families(range);
+    forward(&four).await?;
     for rule in name_service(range) {
         rule.add("-I").await?;
     }
-    masquerade(range).await
+    masquerade(range).await?;
+    if ipv6::is_enabled() {
+        // Not every kernel has ip6tables, and such a one drops nothing there.
+        let has_tables = run(six.0, &["-S", "FORWARD"]).await.is_ok_and(|listed| listed.status.success());
+        if has_tables {
+            forward(&six).await?;
+        }
+        if reverse_path_filter().apply("-C").await.is_ok() {
+            past_reverse_path_filter().add("-I").await?;
+        }
+    }
+    Ok(())
+}
+
+async fn forward(family: &Family) -> Result<(), Error> {
+    let chain = chain_beside_docker(family.0).await?;
+    for rule in forwarding(family, chain, if chain == DOCKER_CHAIN { BESIDE_DOCKER } else { ALL }) {
+        rule.add("-I").await?;
+    }
+    if chain != DOCKER_CHAIN {
+        return Ok(());
+    }
+    let [isolation, accept] = behind_docker(family);
+    let has_isolation = run(family.0, &["-S", DOCKER_ISOLATION]).await?.status.success();
+    for rule in has_isolation.then_some(isolation).into_iter().chain([accept]) {
+        if rule.apply("-C").await.is_err() {
+            let position = after_dockers_jumps(&listing(family.0, ["filter", "FORWARD"]).await).to_string();
+            rule.apply_at("-I", Some(&position)).await?;
+        }
+    }
+    // Those from a time without Docker's chains would let containers into its networks.
+    for rule in forwarding(family, "FORWARD", ALL) {
+        rule.delete().await;
+    }
+    Ok(())
+}
+
+/// The position in `FORWARD` behind the last jump to one of Docker's own chains. Docker puts them back in front when it starts.
+fn after_dockers_jumps(listing: &str) -> usize {
+    let rules = listing.lines().filter(|line| line.starts_with("-A "));
+    rules.zip(2..).filter(|(rule, _)| rule.contains("-j DOCKER-")).last().map_or(1, |(_, position)| position)
 }
 
 /// What containers begin outside has this site's address.
@@ -132,44 +167,63 @@ pub(crate) async fn untrack_held_packets() -> Result<(), Error> {
     notrack().add("-I").await
 }
 
-/// Keeps containers reachable on a network that Docker 27 or older created. From version 28 on, Docker drops packets for their
-/// addresses in the `raw` table unless they come from its bridge. A kernel without that table has no such rules either.
-pub async fn allow_direct_routing(range: Range) {
-    for rule in direct_routing(range) {
-        if let Err(error) = rule.add("-I").await {
-            tracing::debug!(%error, "network.direct_routing");
+/// Accepts the packets of LAN addresses, by their mark. Safe to repeat.
+pub(super) async fn accept_lan_packets() -> Result<(), Error> {
+    lan_packets(chain_beside_docker("iptables").await?, mark::CILIUM).add("-I").await
+}
+
+/// Deletes the rules of 0.4.0 that match packets which this release does not accept.
+pub(crate) async fn delete_former(range: Range) -> Result<(), Error> {
+    for chain in [DOCKER_CHAIN, "FORWARD"] {
+        if lan_packets(chain, 0).apply("-C").await.is_ok() {
+            accept_lan_packets().await?;
+            lan_packets(chain, 0).delete().await;
         }
     }
+    for (program, range) in families(range) {
+        let resumed = ["-s", &range, "-p", "tcp", "--tcp-flags", "SYN,ACK", "ACK", "-m", "socket", "-j", "ACCEPT"];
+        Rule::new(program, "filter", "INPUT", &[&resumed]).delete().await;
+    }
+    Ok(())
 }
 
-/// Accepts the packets that have [`LAN_MARK`]. Safe to repeat.
-pub(super) async fn accept_lan_packets() -> Result<(), Error> {
-    lan_packets(chain_beside_docker().await?).add("-I").await
-}
-
-/// Deletes every rule that this module can add.
-pub async fn close(range: Range) {
-    let forwarding = forwarding(range, DOCKER_CHAIN, BESIDE_DOCKER).chain(forwarding(range, "FORWARD", ALL));
-    let masquerading = BEGINNINGS.into_iter().chain([FORMER_BEGINNING]).map(|beginning| masquerading(range, beginning));
-    for rule in forwarding.chain(masquerading).chain(name_service(range)).chain(direct_routing(range)).chain([
-        notrack(),
-        lan_packets(DOCKER_CHAIN),
-        lan_packets("FORWARD"),
-    ]) {
+/// Deletes every rule that this module can add, and those of 0.4.0.
+pub(crate) async fn close(range: Range) {
+    drop(delete_former(range).await);
+    let mut rules = vec![notrack(), past_reverse_path_filter()];
+    for family in &families(range) {
+        rules.extend(forwarding(family, DOCKER_CHAIN, BESIDE_DOCKER));
+        rules.extend(forwarding(family, "FORWARD", ALL));
+        rules.extend(behind_docker(family));
+        // 0.4.0 kept a network of Docker 27 open with this one.
+        rules.push(Rule::new(family.0, "raw", "PREROUTING", &[&["-d", &family.1, "-j", "ACCEPT"]]));
+    }
+    rules.extend(BEGINNINGS.into_iter().chain([FORMER_BEGINNING]).map(|beginning| masquerading(range, beginning)));
+    rules.extend(name_service(range));
+    rules.extend([DOCKER_CHAIN, "FORWARD"].map(|chain| lan_packets(chain, mark::CILIUM)));
+    for rule in rules {
         rule.delete().await;
     }
 }
 
-/// Each program with the mesh's range in its address family.
-fn families(range: Range) -> [(&'static str, String); 2] {
+/// A program, and the mesh's range in its address family.
+type Family = (&'static str, String);
+
+fn families(range: Range) -> [Family; 2] {
     [("iptables", range.to_string()), ("ip6tables", format!("{}/64", range.six))]
 }
 
-fn forwarding(range: Range, chain: &str, passing: &'static Passing) -> impl Iterator<Item = Rule> {
-    passing.iter().flat_map(move |&(end, which)| {
-        families(range)
-            .map(|(program, range)| Rule::new(program, "filter", chain, &[&[end, &range], which, &["-j", "ACCEPT"]]))
-    })
+fn forwarding((program, range): &Family, chain: &str, passing: &Passing) -> Vec<Rule> {
+    let rule = |&(end, which): &(&str, &[&str])| {
+        Rule::new(program, "filter", chain, &[&[end, range.as_str()], which, &["-j", "ACCEPT"]])
+    };
+    passing.iter().map(rule).collect()
+}
+
+/// Keeps containers' new connections from Docker's networks, and accepts the others. The operator's rules in [`DOCKER_CHAIN`] come first.
+fn behind_docker((program, range): &Family) -> [Rule; 2] {
+    [DOCKER_ISOLATION, "ACCEPT"]
+        .map(|target| Rule::new(program, "filter", "FORWARD", &[&["-s", range.as_str(), "-i", BRIDGE, "-j", target]]))
 }
 
 fn masquerading(range: Range, beginning: &[&str]) -> Rule {
@@ -186,21 +240,30 @@ fn name_service(range: Range) -> [Rule; 3] {
     })
 }
 
-fn direct_routing(range: Range) -> [Rule; 2] {
-    families(range).map(|(program, range)| Rule::new(program, "raw", "PREROUTING", &[&["-d", &range, "-j", "ACCEPT"]]))
+/// Accepts the packets with the mark of LAN addresses, and with none of the bits `foreign`.
+fn lan_packets(chain: &str, foreign: u32) -> Rule {
+    let bits = format!("{:#x}/{:#x}", mark::LAN, mark::LAN | foreign);
+    Rule::new("iptables", "filter", chain, &[&["-m", "mark", "--mark", &bits, "-j", "ACCEPT"]])
 }
 
-fn lan_packets(chain: &str) -> Rule {
-    Rule::new(
-        "iptables",
-        "filter",
-        chain,
-        &[&["-m", "mark", "--mark", &format!("{LAN_MARK}/{LAN_MARK}"), "-j", "ACCEPT"]],
-    )
+/// The rule by which firewalld, with its iptables backend, checks the reverse path of IPv6.
+fn reverse_path_filter() -> Rule {
+    Rule::new("ip6tables", "mangle", "PREROUTING", &[&["-m", "rpfilter", "--validmark", "--invert", "-j", "DROP"]])
+}
+
+/// That rule meets a tunnelled packet before the packet has the mark that leads back.
+fn past_reverse_path_filter() -> Rule {
+    Rule::new("ip6tables", "mangle", "PREROUTING", &[&["-i", tunnel::DEVICE, "-j", "ACCEPT"]])
 }
 
 fn notrack() -> Rule {
     Rule::new("iptables", "raw", "PREROUTING", &[&["-i", packet_buffer::DEVICE, "-j", "CT", "--notrack"]])
+}
+
+/// The rules of a chain; empty if it is absent.
+pub async fn listing(program: &str, [table, chain]: [&str; 2]) -> String {
+    let listed = run(program, &["-t", table, "-S", chain]).await;
+    listed.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default()
 }
 
 pub async fn run(program: &str, arguments: &[&str]) -> Result<Output, Error> {

@@ -16,18 +16,16 @@ use std::net::Ipv4Addr;
 use godwit_protocol::Address;
 
 use super::bridge_ports::Ports;
+use super::firewall::mark::CHECKED;
+use super::firewall::{Firewall, Table, hook};
 use super::interface::{BRIDGE, mac};
 use super::internal::{self, ServedPorts};
-use super::nft::{self, set};
+use super::nft::set;
 use super::range::Range;
-use super::upkeep::Checked;
 use super::zone::{Networks, Reach, Zone};
 use crate::Error;
 
-const TABLE: &str = "godwit-tenants";
-
-/// The bit of a packet's mark which says that its source address is its port's.
-const CHECKED: u32 = 0x0400_0000;
+const SECTION: &str = "godwit-tenants";
 
 /// Keeps a frame that the bridge floods from the ports of other containers than its addressee.
 const FLOODED: &str = "oifname @ports ether daddr @macs oifname . ether daddr != @owners drop";
@@ -55,20 +53,16 @@ impl Tenancy {
 
 /// The rules in the kernel.
 pub struct Isolation {
-    range: Range,
-    /// The script of the `inet` table, which is costly to make.
-    addresses: String,
+    firewall: Firewall,
+    /// The `inet` table, which is costly to make.
+    addresses: Table,
     tenancy: Tenancy,
-    /// The scripts that were applied last; empty if that is unknown.
-    applied: [String; 2],
-    checked: Checked,
 }
 
 impl Isolation {
-    pub fn new(range: Range) -> Self {
+    pub fn new(firewall: Firewall) -> Self {
         let tenancy = Tenancy::default();
-        let (applied, checked) = Default::default();
-        Self { range, addresses: address_rules(range, &tenancy), tenancy, applied, checked }
+        Self { addresses: address_table(firewall.range(), &tenancy), firewall, tenancy }
     }
 
     /// Whether the mesh has containers to keep apart.
@@ -79,51 +73,51 @@ impl Isolation {
     /// Replaces the addresses for the next [`Self::apply`].
     pub fn set(&mut self, tenancy: Tenancy) {
         if tenancy != self.tenancy {
-            (self.addresses, self.tenancy) = (address_rules(self.range, &tenancy), tenancy);
+            (self.addresses, self.tenancy) = (address_table(self.firewall.range(), &tenancy), tenancy);
         }
     }
 
-    /// Has the next [`Self::apply`] restore the tables if a flush of the host's firewall has removed them.
-    pub async fn check(&mut self) {
-        let expected = self.applied.iter().filter(|script| script.contains("chain")).count();
-        let is_whole = |tables: String| tables.lines().filter(|line| line.ends_with(TABLE)).count() == expected;
-        let check = async { nft::run(&["list", "tables"], "").await.is_ok_and(is_whole).then_some(()).ok_or(()) };
-        if expected > 0 && self.checked.after_change(check).await.is_err() {
-            self.applied = Default::default();
-        }
+    /// Restores the tables at once if a flush of the host's firewall has removed them. The next [`Self::apply`] reports a failure.
+    pub async fn check(&self) {
+        drop(self.firewall.restore(SECTION).await);
     }
 
     /// Replaces the tables that have changed, in one transaction.
-    pub async fn apply(&mut self, ports: &Ports) -> Result<(), Error> {
-        let wanted = [self.addresses.clone(), port_rules(self.range, &self.tenancy, ports)];
-        let changed = wanted.iter().zip(&self.applied).filter(|(wanted, applied)| wanted != applied);
-        let script: String = changed.map(|(wanted, _)| wanted.as_str()).collect();
-        if !script.is_empty() {
-            self.applied = Default::default();
-            match nft::apply(&script).await {
-                Err(_) if script.contains(internal::REJECT) => {
-                    nft::apply(&script.replace(internal::REJECT, "drop")).await?
-                }
-                applied => applied?,
-            }
-            self.applied = wanted;
-        }
-        Ok(())
+    pub async fn apply(&self, ports: &Ports) -> Result<(), Error> {
+        let bridge = Table::new(format!("bridge {SECTION}"), port_rules(self.firewall.range(), &self.tenancy, ports));
+        self.firewall.update(SECTION, |wanted| wanted.isolation = Some([self.addresses.clone(), bridge])).await
     }
+}
+
+fn address_table(range: Range, tenancy: &Tenancy) -> Table {
+    let body = address_rules(range, tenancy);
+    let table = Table::new(format!("inet {SECTION}"), body.as_str());
+    if body.contains(internal::REJECT) { table.or(body.replace(internal::REJECT, "drop")) } else { table }
 }
 
 fn address_rules(range: Range, tenancy: &Tenancy) -> String {
     if !tenancy.is_divided() {
-        return deletion("inet");
+        return String::new();
     }
     let broadcast = Ipv4Addr::from_bits(range.network.to_bits() | !range.mask());
     let body = [
         set("set", "neutral", "ipv4_addr", tenancy.clients.iter().chain(&[range.gateway(), broadcast])),
+        unchecked_chain(range),
         address_chains(range, "tenant", &tenancy.zones),
         address_chains(range, "network", &tenancy.networks),
         internal::chains(range, &tenancy.internal, tenancy.lan_addresses.values().copied().collect()),
     ];
-    format!("{}table inet {TABLE} {{\n{}}}\n", deletion("inet"), body.concat())
+    body.concat()
+}
+
+/// Keeps a port that is not identified yet from other containers. The chain is early, because wg-quick overwrites the marks of UDP.
+fn unchecked_chain(range: Range) -> String {
+    let (six, gateway, header) = (range.six, range.gateway(), hook::UNTRACKED);
+    format!(
+        "chain unchecked-sources {{\n{header}\niifname != {BRIDGE} accept\nmeta mark & {CHECKED} != 0 accept\n\
+         ip daddr {range} ip daddr != {gateway} drop\nip6 daddr {six}/64 ip6 daddr != {} drop\n}}\n",
+        range.to_ipv6(gateway)
+    )
 }
 
 /// The sets and chains of one division, whose names begin with `name`.
@@ -153,28 +147,21 @@ fn address_chains<R: Reach>(range: Range, name: &str, sides: &BTreeMap<Ipv4Addr,
     let chains = members().map(|(address, number)| format!("{} : goto {name}{number}", to_six(address)));
     body += &set("map", &format!("{name}s6"), "ipv6_addr : verdict", chains);
     let gateway = to_six(&range.gateway());
-    // A connection through a published port gets the site's address as its source, so that it is an outsider's at every site.
-    let by_port = super::detour::through_port();
-    let published = format!("{by_port} ip saddr {range} ip daddr {range}");
+    let (by_port, forward) = (super::detour::through_port(), hook::ISOLATION_FORWARD);
     format!(
-        "{body}chain {name}-forward {{\ntype filter hook forward priority filter - 10; policy accept;\n\
-         iifname {BRIDGE} ip daddr {range} meta mark & {CHECKED} == 0 drop\n\
-         iifname {BRIDGE} ip6 daddr {six} meta mark & {CHECKED} == 0 drop\n\
+        "{body}chain {name}-forward {{\n{forward}\n\
          {by_port} accept\n\
          ip saddr @neutral accept\nip daddr @neutral accept\nip6 saddr {gateway} accept\n\
          ip daddr {range} ip saddr vmap @{name}s4\nip6 daddr {six} ip6 saddr vmap @{name}s6\n\
-         ip saddr {range} ip daddr @{confined4} drop\nip6 saddr {six} ip6 daddr @{confined6} drop\n}}\n\
-         chain {name}-published {{\ntype nat hook postrouting priority srcnat - 2; policy accept;\n\
-         {published} ip saddr @{confined4} snat ip to ct original ip daddr\n\
-         {published} ip saddr != @neutral ip daddr @{confined4} snat ip to ct original ip daddr\n}}\n"
+         ip saddr {range} ip daddr @{confined4} drop\nip6 saddr {six} ip6 daddr @{confined6} drop\n}}\n"
     )
 }
 
-/// The chain `frames` of the bridge passes every IPv4 frame for a container to the host. So the only such frames between ports
+/// The chain `route-frames` of the bridge passes every IPv4 frame for a container to the host. So the only such frames between ports
 /// are those that `br_netfilter` bridges after DNAT, and these pass the `inet` table too.
 fn port_rules(range: Range, tenancy: &Tenancy, ports: &Ports) -> String {
     if !tenancy.is_divided() && ports.is_empty() {
-        return deletion("bridge");
+        return String::new();
     }
     let with = |value: &dyn Fn(Ipv4Addr) -> String| -> Vec<String> {
         ports.iter().map(|(name, address)| format!("{} . {}", quoted(name), value(*address))).collect()
@@ -184,7 +171,7 @@ fn port_rules(range: Range, tenancy: &Tenancy, ports: &Ports) -> String {
     let lan_sources = ports
         .iter()
         .filter_map(|(name, address)| Some(format!("{} . {}", quoted(name), tenancy.lan_addresses.get(address)?)));
-    let gateway = range.gateway();
+    let (gateway, sources) = (range.gateway(), hook::BRIDGE_SOURCES);
     let mut body = [
         set("set", "ports", "ifname", ports.keys().map(quoted)),
         set("set", "macs", "ether_addr", macs),
@@ -195,7 +182,7 @@ fn port_rules(range: Range, tenancy: &Tenancy, ports: &Ports) -> String {
     ]
     .concat();
     body += &format!(
-        "chain sources {{\ntype filter hook prerouting priority dstnat - 10; policy accept;\n\
+        "chain sources {{\n{sources}\n\
          iifname != @ports ether saddr @macs drop\niifname != @ports accept\n\
          iifname . ether saddr != @owners drop\n\
          meta mark set meta mark | {CHECKED}\n\
@@ -209,9 +196,9 @@ fn port_rules(range: Range, tenancy: &Tenancy, ports: &Ports) -> String {
     if tenancy.is_divided() {
         body += &port_chains("tenant", &tenancy.zones, ports);
         body += &port_chains("network", &tenancy.networks, ports);
-        body += &format!("chain flooding {{\ntype filter hook output priority filter; policy accept;\n{FLOODED}\n}}\n");
+        body += &format!("chain flooding {{\n{}\n{FLOODED}\n}}\n", hook::BRIDGE_OUTPUT);
     }
-    format!("{}table bridge {TABLE} {{\n{body}}}\n", deletion("bridge"))
+    body
 }
 
 /// The chains of one division for frames between ports.
@@ -227,8 +214,9 @@ fn port_chains<R: Reach>(name: &str, sides: &BTreeMap<Ipv4Addr, R>, ports: &Port
         chains.extend(group.iter().map(|port| format!("{port} : goto {name}{number}")));
     }
     body += &set("map", &format!("{name}s"), "ifname : verdict", chains);
+    let forward = hook::BRIDGE_FORWARD;
     format!(
-        "{body}chain {name}-neighbours {{\ntype filter hook forward priority filter; policy accept;\n\
+        "{body}chain {name}-neighbours {{\n{forward}\n\
          ether type ip oifname . ether daddr @owners accept\n{FLOODED}\n\
          iifname vmap @{name}s\noifname @ports drop\n}}\n"
     )
@@ -236,11 +224,6 @@ fn port_chains<R: Reach>(name: &str, sides: &BTreeMap<Ipv4Addr, R>, ports: &Port
 
 fn quoted(port: impl Display) -> String {
     format!("\"{port}\"")
-}
-
-/// Deletes a table. Naming it first creates it, so this succeeds if it is absent.
-fn deletion(family: &str) -> String {
-    format!("table {family} {TABLE}\ndelete table {family} {TABLE}\n")
 }
 
 /// The values of each key.
@@ -280,14 +263,12 @@ fn accepting<R: Reach, V>(
 
 #[cfg(test)]
 mod tests {
-    use std::process::Command;
-
     use godwit_protocol::{Hash, MeshId};
 
     use super::*;
     use crate::testing::{RANGE, become_site, in_namespace_of, ip, neighbour, runtime};
     use crate::zone::Network;
-    use crate::{Protocol, sysctl};
+    use crate::{Protocol, nft, sysctl};
 
     /// As root, in a network namespace of its own.
     #[test]
@@ -301,26 +282,23 @@ mod tests {
         let networks = [[named.clone()].into(), [named, Network::Default].into(), [].into()].map(Networks);
         let networks = (3..6).map(address).zip(networks).collect();
         let internal = [(address(3), vec![(Protocol::Tcp, 80); 2])].into();
-        let (some, none) = (
-            Tenancy {
-                zones,
-                networks,
-                internal,
-                clients: [address(9)].into(),
-                lan_addresses: [(address(2), [192, 168, 1, 50].into())].into(),
-            },
-            Tenancy::default(),
-        );
+        let lan_addresses = [(address(2), [192, 168, 1, 50].into())].into();
+        let tenancy = Tenancy { zones, networks, internal, clients: [address(9)].into(), lan_addresses };
         let ports: Ports = [2, 3, 4, 5].map(|n| (format!("veth{n}"), address(n))).into();
-        let rules = |tenancy, ports| address_rules(range, tenancy) + &port_rules(range, tenancy, ports);
-        let no_ports = Ports::new();
-        let script = r#"for rules; do printf %s "$rules" | nft -f -; nft list tables | wc -l; done"#;
-        let ran = Command::new("unshare")
-            .args(["--net", "sh", "-euc", script, "sh"])
-            .args([rules(&some, &no_ports), rules(&some, &ports), rules(&none, &ports), rules(&none, &no_ports)])
-            .output()
-            .unwrap();
-        assert_eq!(String::from_utf8_lossy(&ran.stdout), "2\n2\n1\n0\n", "{}", String::from_utf8_lossy(&ran.stderr));
+        std::thread::spawn(move || {
+            become_site();
+            let (runtime, mut isolation) = (runtime(), Isolation::new(Firewall::new(range)));
+            let tables = |isolation: &Isolation, ports: &Ports| {
+                runtime.block_on(isolation.apply(ports)).unwrap();
+                runtime.block_on(nft::tables()).unwrap().len()
+            };
+            isolation.set(tenancy);
+            assert_eq!([tables(&isolation, &Ports::new()), tables(&isolation, &ports)], [2, 2]);
+            isolation.set(Tenancy::default());
+            assert_eq!([tables(&isolation, &ports), tables(&isolation, &Ports::new())], [1, 0]);
+        })
+        .join()
+        .unwrap();
     }
 
     #[test]
@@ -369,9 +347,14 @@ mod tests {
 
             let zones = [(2, 1), (3, 1), (4, 2)].map(|(n, tenant)| (address(n), Zone::Tenant(Hash([tenant; 32]))));
             let ports: Ports = [2, 3, 4].map(|n| (format!("k{n}"), address(n))).into();
-            let mut isolation = Isolation::new(RANGE);
+            let mut isolation = Isolation::new(Firewall::new(RANGE));
             isolation.set(Tenancy { zones: zones.into(), ..Tenancy::default() });
             runtime().block_on(isolation.apply(&ports)).unwrap();
+            assert_eq!([first_heard(), first_heard()], [friend.local_addr().unwrap(); 2]);
+            // As wg-quick does with a default route.
+            let overwrite = "table ip wg { chain c { type filter hook prerouting priority -150; \
+                meta l4proto udp meta mark set ct mark; }; }\n";
+            runtime().block_on(nft::apply(overwrite)).unwrap();
             assert_eq!([first_heard(), first_heard()], [friend.local_addr().unwrap(); 2]);
         })
         .join()

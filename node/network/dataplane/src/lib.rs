@@ -19,6 +19,7 @@
 
 mod arp;
 pub mod bridge_ports;
+mod cluster;
 pub mod conntrack;
 pub mod dependent;
 pub mod detour;
@@ -26,6 +27,7 @@ mod dialled;
 pub mod entry;
 mod error;
 mod fin_rst_filter;
+pub mod firewall;
 pub mod host_firewall;
 pub mod interface;
 pub mod internal;
@@ -70,6 +72,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 pub use error::Error;
+pub use firewall::Firewall;
 use futures::TryStreamExt;
 use godwit_protocol::Address;
 pub use interface::{BRIDGE, is_neighbour, mac};
@@ -112,6 +115,7 @@ pub enum NextHop {
 pub struct Routes {
     handle: Handle,
     range: Range,
+    firewall: Firewall,
     /// The index of the tunnel's device, if there is one.
     tunnel: Option<u32>,
     forwards: PortForwards,
@@ -164,6 +168,7 @@ impl Routes {
         Ok(Self {
             handle,
             range,
+            firewall: Firewall::new(range),
             tunnel: None,
             forwards: PortForwards::default(),
             buffer,
@@ -171,6 +176,16 @@ impl Routes {
             announcer,
             left: Arc::new((BTreeMap::new(), Instant::now()).into()),
         })
+    }
+
+    /// Shares the site's firewall, in place of a handle of its own. Precedes all other calls.
+    #[must_use]
+    pub fn with_firewall(self, firewall: &Firewall) -> Self {
+        Self { firewall: firewall.clone(), ..self }
+    }
+
+    pub const fn firewall(&self) -> &Firewall {
+        &self.firewall
     }
 
     /// Has packets for other sites go through the tunnel. If there can be none, they are dropped.
@@ -187,8 +202,7 @@ impl Routes {
     async fn open_tunnel(&self, tunnel: &Tunnel) -> Result<(u32, PortForwards), Error> {
         let device = tunnel.open().map_err(|e| Error::Network(format!("create {}: {e}", tunnel::DEVICE)))?;
         accept_any_source(&self.handle, self.range, tunnel::DEVICE, device).await?;
-        reply_routing::open(&self.handle, self.range, device).await?;
-        detour::open(&self.handle, self.range, device).await?;
+        self.firewall.set_tunnel(&self.handle, device).await?;
         Ok((device, PortForwards::find().await?))
     }
 
@@ -242,7 +256,7 @@ impl Routes {
     /// a busy server has open handshakes at the freeze.
     pub async fn hold_syns(&self, address: Address) {
         let kept = async {
-            syn_hold::install(self.range, address.0).await?;
+            syn_hold::prepare(&self.firewall, address.0).await?;
             let mut buffer = self.buffer.lock().await;
             let Some(hold) = buffer.open(&self.handle, self.range).await else { return Ok(()) };
             let device =
@@ -268,7 +282,7 @@ impl Routes {
         let held = async {
             let hold = match &mut *outgoing {
                 Some(hold) => hold,
-                none => none.insert(OutgoingHold::open(&self.handle, self.range).await?),
+                none => none.insert(OutgoingHold::open(&self.handle, &self.firewall).await?),
             };
             hold.hold(address.0).await
         };
@@ -286,10 +300,11 @@ impl Routes {
     async fn release_outgoing(&self, address: Address) {
         let mut outgoing = Arc::clone(&self.outgoing).lock_owned().await;
         let Some(hold) = &mut *outgoing else { return };
-        if let Some(commands) = hold.release(address.0).await {
+        if hold.release(address.0).await {
             tokio::spawn(async move {
-                warn_if_failed(address, nft::apply(&commands).await);
-                drop(outgoing);
+                if let Some(hold) = &*outgoing {
+                    warn_if_failed(address, hold.end(address.0).await);
+                }
             });
         }
     }
@@ -584,7 +599,7 @@ mod tests {
                 routes.set(address, NextHop::Tunnel).await.expect("routed");
                 assert_eq!(routes.all().await.expect("listed"), [(address, NextHop::Tunnel)]);
                 routes.hold_syns(address).await;
-                nft::run(&["list", "chain", "ip", BRIDGE, "knock"], "").await.expect("they wait");
+                nft::run(&["list", "chain", "ip", syn_hold::SECTION, "hold-syns"], "").await.expect("they wait");
             });
         })
         .join()

@@ -5,38 +5,47 @@
 
 use std::net::Ipv4Addr;
 
+use super::firewall::{Family, Firewall, hook};
 use super::interface::BRIDGE;
-use super::{Range, ipv6, nft};
+use super::syn_hold::SECTION;
+use super::{Range, lan};
 use crate::Error;
 
-/// The nft commands that install the rule, and end an earlier freeze's [`mute`] of this address.
-pub(super) fn rules(range: Range, address: Ipv4Addr) -> String {
-    // After the hold of an arriving container's packets. To delete an element that is absent is an error.
-    each_family(range, address, |ip, kind, address| {
-        format!(
-            "table {ip} {BRIDGE} {{\nset muted {{ type {kind}; timeout 2m; }}\n\
-             chain mute {{ type filter hook prerouting priority raw + 2; }}\n}}\n\
-             flush chain {ip} {BRIDGE} mute\n\
-             add rule {ip} {BRIDGE} mute iifname {BRIDGE} {ip} saddr @muted meta l4proto tcp fib saddr . iif oif missing drop\n\
-             add element {ip} {BRIDGE} muted {{ {address} }}\n\
-             delete element {ip} {BRIDGE} muted {{ {address} }}\n"
-        )
-    })
+/// The set and the chain of one address family.
+pub(super) fn chain(Family { ip, address, .. }: &Family) -> String {
+    format!(
+        "set muted {{ type {address}; timeout 2m; }}\nchain mute-frozen {{\n{}\n\
+         iifname {BRIDGE} {ip} saddr @muted meta l4proto tcp fib saddr . iif oif missing drop\n}}\n",
+        hook::MUTE
+    )
 }
 
 /// Drops what a frozen container sends from now on.
-pub async fn mute(range: Range, address: Ipv4Addr) -> Result<(), Error> {
-    let add =
-        each_family(range, address, |ip, _, address| format!("add element {ip} {BRIDGE} muted {{ {address} }}\n"));
-    match nft::apply(&add).await {
-        // The rules were not installed, or a reload of the host's firewall has removed them.
-        Err(_) => nft::apply(&(rules(range, address) + &add)).await,
-        muted => muted,
-    }
+pub async fn mute(firewall: &Firewall, address: Ipv4Addr) -> Result<(), Error> {
+    firewall.change_elements(SECTION, &commands(firewall.range(), address, &["add"])).await
 }
 
-/// Joins the commands for each family's name in nft, its type of addresses, and the container's address.
-fn each_family(range: Range, address: Ipv4Addr, commands: impl Fn(&str, &str, String) -> String) -> String {
-    let six = ipv6::is_enabled().then(|| commands("ip6", "ipv6_addr", range.to_ipv6(address).to_string()));
-    commands("ip", "ipv4_addr", super::lan::nft_elements(address)) + &six.unwrap_or_default()
+/// Ends an earlier freeze's [`mute`] of this address.
+pub(super) async fn unmute(firewall: &Firewall, address: Ipv4Addr) -> Result<(), Error> {
+    // To delete an element that is absent is an error.
+    firewall.change_elements(SECTION, &commands(firewall.range(), address, &["add", "delete"])).await
+}
+
+fn commands(range: Range, address: Ipv4Addr, verbs: &[&str]) -> String {
+    let each = |family: &Family| element_commands(range, family, (SECTION, "muted"), address, verbs);
+    Family::enabled(range).iter().map(each).collect()
+}
+
+/// The nft commands that apply these verbs to a container's addresses of one family, in a set of one of the site's tables.
+pub(super) fn element_commands(
+    range: Range,
+    family: &Family,
+    (section, set): (&str, &str),
+    address: Ipv4Addr,
+    verbs: &[&str],
+) -> String {
+    let elements = if family.is_ipv6() { range.to_ipv6(address).to_string() } else { lan::nft_elements(address) };
+    String::from_iter(
+        verbs.iter().map(|verb| format!("{verb} element {} {section} {set} {{ {elements} }}\n", family.ip)),
+    )
 }

@@ -17,7 +17,7 @@ use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::packet_route::address::{AddressAttribute, AddressHeaderFlags};
 use rtnetlink::packet_route::neighbour::{NeighbourAttribute, NeighbourFlags};
 use rtnetlink::packet_route::route::{RouteMessage, RouteProtocol, RouteScope, RouteType};
-use rtnetlink::packet_route::rule::{RuleAction, RuleAttribute};
+use rtnetlink::packet_route::rule::RuleAttribute;
 use rtnetlink::sys::Socket;
 use rtnetlink::{Handle, IpVersion, LinkUnspec, RouteMessageBuilder};
 
@@ -54,28 +54,6 @@ pub(super) fn default_route(family: AddressFamily, table: u32) -> RouteMessageBu
     let mut route = RouteMessageBuilder::<IpAddr>::new().table_id(table).protocol(PROTOCOL);
     route.get_mut().header.address_family = family;
     route
-}
-
-/// Packets with this bit in their mark have routes in a table of their own. The rule that says so has the table's number, too.
-pub(super) async fn add_mark_rule(
-    handle: &Handle,
-    family: AddressFamily,
-    table: u32,
-    mark: u32,
-) -> Result<(), rtnetlink::Error> {
-    let mut rule = handle.rule().add().table_id(table).priority(table).fw_mark(mark);
-    rule.message_mut().header.family = family;
-    add_rule(rule, mark).await
-}
-
-/// Adds a policy rule that compares the bits `mask` of the mark, unless it exists.
-pub(super) async fn add_rule<T>(rule: rtnetlink::RuleAddRequest<T>, mask: u32) -> Result<(), rtnetlink::Error> {
-    let mut rule = rule.action(RuleAction::ToTable);
-    rule.message_mut().attributes.extend([RuleAttribute::FwMask(mask), RuleAttribute::Protocol(PROTOCOL)]);
-    match rule.execute().await {
-        Err(rtnetlink::Error::NetlinkError(error)) if error.raw_code() == -nix::libc::EEXIST => Ok(()),
-        other => other,
-    }
 }
 
 pub(super) fn host_route(address: Address, metric: u32) -> RouteMessageBuilder<Ipv4Addr> {

@@ -33,9 +33,15 @@ pub async fn run(arguments: &[&str], input: &str) -> Result<String, Error> {
     output(Command::new("nft").args(arguments), input).await
 }
 
-/// Lists a table of the family `inet` without the elements of its sets; none if it does not exist.
-pub(crate) async fn terse_table(name: &str) -> Result<Option<String>, Error> {
-    let ended = execute(Command::new("nft").args(["--terse", "list", "table", "inet", name]), "").await?;
+/// The family and name of each table, such as `ip nat`.
+pub(crate) async fn tables() -> Result<Vec<String>, Error> {
+    let listed = run(&["list", "tables"], "").await?;
+    Ok(listed.lines().filter_map(|line| line.strip_prefix("table ")).map(str::to_owned).collect())
+}
+
+/// Lists the table of this family and name with an option of `nft`; none if it does not exist.
+pub(crate) async fn table(option: &str, name: &str) -> Result<Option<String>, Error> {
+    let ended = execute(Command::new("nft").args([option, "list", "table", name]), "").await?;
     if !ended.status.success() && String::from_utf8_lossy(&ended.stderr).contains("No such file or directory") {
         return Ok(None);
     }

@@ -10,64 +10,32 @@
 //!
 //! Invariant: the tunnel admits new connections only to containers.
 
-use std::net::IpAddr;
-
-use futures::TryStreamExt;
-use rtnetlink::Handle;
-use rtnetlink::packet_route::AddressFamily;
-use rtnetlink::packet_route::route::RouteType;
-
+use super::firewall::{Family, Table, hook, mark};
 use super::interface::BRIDGE;
-use super::netlink::{METRIC_DEVICE, METRIC_PERSISTENT, PROTOCOL, add_mark_rule, add_rule, default_route, replace};
-use super::range::Range;
-use super::{ipv6, nft, outgoing, packet_buffer, syn_hold, tunnel};
-use crate::Error;
+use super::{outgoing, packet_buffer, tunnel};
 
-/// The bit of a packet's and a connection's mark. Others that mark packets (Docker, Kubernetes, Tailscale) use lower ones.
+pub(crate) const SECTION: &str = "godwit-replies";
+
+/// The bit of a connection's mark which says that its replies take the tunnel.
 pub(super) const MARK: u32 = 0x0100_0000;
 
-/// Marked packets have routes of their own, in a table of this number; so has the rule that says so.
-const TABLE: u32 = 103;
+/// Tailscale's bits of a packet's mark, and their value for what it forwards from the tailnet and then masquerades.
+const TAILSCALE: (u32, u32) = (0x00ff_0000, 0x0004_0000);
 
-/// Sets all of it, in place of the previous process's; `device` is the tunnel's index.
-pub async fn open(handle: &Handle, range: Range, device: u32) -> Result<(), Error> {
-    let four = (AddressFamily::Inet, "ip", IpAddr::V4(range.network), range.prefix);
-    let six = (AddressFamily::Inet6, "ip6", IpAddr::V6(range.six), 64);
-    for (family, name, network, prefix) in [four].into_iter().chain(ipv6::is_enabled().then_some(six)) {
-        nft::apply(&rules(name, &format!("{network}/{prefix}"))).await?;
-        let failed = |error: rtnetlink::Error| Error::Network(format!("add the routes into the tunnel: {error}"));
-        let all = || default_route(family, TABLE);
-        let here = all().destination_prefix(network, prefix).map_err(|error| Error::Network(error.to_string()))?;
-        // Containers are found as always.
-        let routes = [
-            here.kind(RouteType::Throw),
-            all().priority(METRIC_PERSISTENT).kind(RouteType::BlackHole),
-            all().priority(METRIC_DEVICE).output_interface(device),
-        ];
-        for route in routes {
-            replace(handle, route).await.map_err(failed)?;
-        }
-        add_mark_rule(handle, family, TABLE, MARK).await.map_err(failed)?;
-        if family == AddressFamily::Inet6 {
-            // firewalld's reverse path filter takes an IPv6 throw route for no route, so this rule leads to the main table first.
-            let rule = handle.rule().add().v6().destination_prefix(range.six, prefix).priority(TABLE - 2).fw_mark(MARK);
-            add_rule(rule, MARK | syn_hold::MARK).await.map_err(failed)?;
-        }
-    }
-    remove_host_routes(handle).await.map_err(|error| Error::Network(format!("remove old routes: {error}")))
-}
-
-/// Deletes the routes for single containers that 0.4.0 had in this table.
-async fn remove_host_routes(handle: &Handle) -> Result<(), rtnetlink::Error> {
-    let routes: Vec<_> =
-        handle.route().get(default_route(AddressFamily::Inet, TABLE).build()).execute().try_collect().await?;
-    for route in routes {
-        let header = &route.header;
-        if (header.protocol, u32::from(header.table), header.destination_prefix_length) == (PROTOCOL, TABLE, 32) {
-            handle.route().del(route).execute().await?;
-        }
-    }
-    Ok(())
+/// The table of one address family. It takes the place of the tables in which 0.4.0 had the rules of several modules.
+///
+/// A client in a tailnet keeps its address. As the gateway, it would be another machine at the container's next site.
+pub(crate) fn table(family: &Family) -> Table {
+    let (Family { ip, range, .. }, (bits, forwarded)) = (family, TAILSCALE);
+    let body = format!(
+        "{}chain keep-tailnet-sources {{\n{}\n\
+         {ip} daddr {range} meta mark & {bits} == {forwarded} iifname \"tailscale*\" meta mark set meta mark & {}\n}}\n",
+        marking(family),
+        hook::BEFORE_SOURCE_NAT,
+        !bits
+    );
+    Table::new(format!("{ip} {SECTION}"), body)
+        .replacing(|former| ["ip godwit0", "ip6 godwit0", "inet godwit0"].contains(&former))
 }
 
 /// In their order: a connection that came through the tunnel is marked; one that has found another way is no more; one that a
@@ -76,15 +44,17 @@ async fn remove_host_routes(handle: &Handle) -> Result<(), rtnetlink::Error> {
 /// A stale entry with the same ports makes a handshake invalid, and invalid segments have no mark. The set `astray` stands in for it.
 ///
 /// A flow keeps the state `new` until its peer answers, which may be never. Only a flow's first packet has an unconfirmed entry.
-fn rules(ip: &str, range: &str) -> String {
+///
+/// A packet from the tunnel gets the mark of its reply, because a reverse path filter looks up that reply's route with it.
+fn marking(Family { ip, address, range }: &Family) -> String {
     let (tunnel, hold, out) = (tunnel::DEVICE, packet_buffer::DEVICE, outgoing::DEVICE);
-    let mark = format!("meta mark set meta mark | {MARK}");
-    let address = if ip == "ip" { "ipv4_addr" } else { "ipv6_addr" };
+    let (header, foreign) = (hook::MARK_REPLIES, !mark::ROUTING);
+    let mark = format!("meta mark set meta mark | {}", mark::REPLY);
     format!(
-        "table {ip} {BRIDGE} {{ chain returns {{ type filter hook prerouting priority dstnat + 10; }}\n\
-         set astray {{ type {address} . inet_service . {address} . inet_service; flags dynamic, timeout; size 16384; }}; }}\n\
-         flush chain {ip} {BRIDGE} returns\n\
-         table {ip} {BRIDGE} {{ chain returns {{\n\
+        "set astray {{ type {address} . inet_service . {address} . inet_service; flags dynamic, timeout; size 16384; }}\n\
+         chain mark-replies {{\n{header}\n\
+         {ip} daddr {range} meta mark set meta mark & {foreign}\n\
+         iifname {tunnel} {ip} saddr != {range} {ip} daddr {range} {mark}\n\
          iifname {tunnel} {ip} saddr != {range} ct mark set ct mark | {MARK}\n\
          iifname {tunnel} {ip} saddr != {range} ct state invalid tcp flags & (syn | ack) == syn \
          update @astray {{ {ip} daddr . tcp dport . {ip} saddr . tcp sport timeout 10s }}\n\
@@ -97,6 +67,6 @@ fn rules(ip: &str, range: &str) -> String {
          {ip} daddr != {range} ct mark & {MARK} != 0 {mark}\n\
          iifname {tunnel} {ip} daddr != {range} ct state new ct status & confirmed == 0 meta l4proto != tcp drop\n\
          iifname {tunnel} {ip} daddr != {range} ct state new tcp flags & (syn | ack) == syn drop\n\
-         }}; }}\n"
+         }}\n"
     )
 }

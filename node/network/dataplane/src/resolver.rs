@@ -7,7 +7,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use godwit_dns::PORT;
 
-use super::nft;
+use super::firewall::{Firewall, Table, hook};
 use super::range::Range;
 
 const TABLE: &str = "godwit-dns";
@@ -21,16 +21,12 @@ const FALLBACK_ZONE: u16 = 103;
 
 /// Installs the fallback to the host's present name server, and returns a container's name servers. On a kernel that cannot
 /// have the fallback, these include the host's.
-pub async fn set_up(range: Range) -> Vec<String> {
-    let mut hosts = godwit_dns::name_servers(&host_resolv_conf());
+pub async fn set_up(firewall: &Firewall) -> Vec<String> {
+    let (range, mut hosts) = (firewall.range(), godwit_dns::name_servers(&host_resolv_conf()));
     hosts.retain(|server| !server.is_loopback() && !range.holds(*server));
-    match nft::apply(&fallback_rules(range, hosts.iter().copied().find(IpAddr::is_ipv4))).await {
-        Ok(()) => hosts.clear(),
-        Err(error) => tracing::warn!(
-            %error,
-            "containers ask the host's name servers too, so musl may miss containers' names: use a kernel with \
-             CONFIG_NFT_SOCKET and CONFIG_NF_CONNTRACK_ZONES"
-        ),
+    let upstream = hosts.iter().copied().find(IpAddr::is_ipv4);
+    if firewall.update(TABLE, |wanted| wanted.name_server = Some(upstream)).await.is_ok() {
+        hosts.clear();
     }
     [IpAddr::from(range.gateway())].iter().chain(hosts.iter().take(2)).map(ToString::to_string).collect()
 }
@@ -67,19 +63,25 @@ fn host_resolv_conf() -> String {
 }
 
 /// Passes a query to `upstream` unless a socket is bound to the gateway's address. Precedes the DNAT of published ports.
-fn fallback_rules(range: Range, upstream: Option<IpAddr>) -> String {
-    let emptied = format!("table ip {TABLE}\nflush table ip {TABLE}\n");
-    let Some(upstream) = upstream else { return emptied };
+pub(crate) fn fallback_table(range: Range, upstream: Option<IpAddr>) -> Table {
+    Table::new(format!("ip {TABLE}"), upstream.map(|upstream| fallback_chains(range, upstream)).unwrap_or_default())
+        .optional(
+            "containers ask the host's name servers too, so musl may miss containers' names. Use a kernel with \
+             CONFIG_NFT_SOCKET and CONFIG_NF_CONNTRACK_ZONES",
+        )
+}
+
+fn fallback_chains(range: Range, upstream: IpAddr) -> String {
     let query = format!("ip daddr {} ip saddr {range}", range.gateway());
+    let (untracked, translation) = (hook::UNTRACKED, hook::DNS_FALLBACK);
     format!(
-        "{emptied}table ip {TABLE} {{\n\
-         chain unanswered {{\ntype filter hook prerouting priority raw; policy accept;\n\
+        "chain unanswered {{\n{untracked}\n\
          {query} udp dport {PORT} socket wildcard 0 accept\n\
          {query} udp dport {PORT} ct original zone set {FALLBACK_ZONE}\n}}\n\
-         chain fallback {{\ntype nat hook prerouting priority dstnat - 1; policy accept;\n\
+         chain fallback {{\n{translation}\n\
          {query} ct original zone {FALLBACK_ZONE} dnat to {upstream}\n\
          {query} tcp dport {PORT} socket wildcard 0 accept\n\
-         {query} tcp dport {PORT} dnat to {upstream}\n}}\n}}\n"
+         {query} tcp dport {PORT} dnat to {upstream}\n}}\n"
     )
 }
 
@@ -102,7 +104,8 @@ mod tests {
             connect(&outside, &container);
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
             runtime.block_on(masquerade(RANGE)).unwrap();
-            runtime.block_on(nft::apply(&fallback_rules(RANGE, Some([192, 0, 2, 2].into())))).unwrap();
+            let upstream = Some([192, 0, 2, 2].into());
+            runtime.block_on(Firewall::new(RANGE).update(TABLE, |wanted| wanted.name_server = Some(upstream))).unwrap();
             outside_binds.send(([192, 0, 2, 2], PORT).into()).unwrap();
             container_binds.send(([10, 50, 0, 2], 40_000).into()).unwrap();
             let (hosts, resolver) = (outside_sockets.recv().unwrap(), container_sockets.recv().unwrap());

@@ -4,57 +4,47 @@ use std::net::Ipv4Addr;
 
 use godwit_protocol::Address;
 
+use super::firewall::{Firewall, Table, access, hook};
 use super::interface::{BRIDGE, mac, own_mac};
 use super::range::Range;
-use super::{fin_rst_filter, iptables, ipv6, nft, packet_buffer, resolver, sysctl};
+use super::{host_firewall, ipv6, packet_buffer, resolver, sysctl};
 use crate::Error;
 
-/// What the firewall and the kernel must let through; safe to repeat. `chain` is where a site's own rules for what it forwards
-/// belong.
+/// The table that exempts held packets from conntrack. Kernels lack it or its twin in iptables, as NVIDIA's for Jetson does.
+pub(crate) const HELD: &str = "godwit-held";
+
+/// Sets the kernel's parameters and installs the rules that depend on no container. Safe to repeat.
 ///
 /// # Errors
 /// [`Error::Network`] says what is refused.
-pub async fn configure_host(range: Range, chain: &str) -> Result<(), Error> {
+pub async fn configure_host(firewall: &Firewall) -> Result<(), Error> {
     enable_forwarding()?;
     sysctl::enable_per_netns_tcp_table()?;
     // Loose: while routes move, packets come and go on different ways.
     for interface in ["all", BRIDGE] {
         sysctl::set(&format!("net/ipv4/conf/{interface}/rp_filter"), "0")?;
     }
-    route_bridged_frames(range).await?;
-    if let Err(error) = super::time_wait::install(range).await {
-        tracing::warn!(%error, "cannot shorten TIME-WAIT in conntrack: a move may reset a connection that reuses a port");
-    }
-    // Not every kernel looks up routes for its firewall (NFT_FIB_INET).
-    if let Err(error) = fin_rst_filter::install().await {
-        tracing::warn!(%error, "cannot install the FIN/RST filter: killing a restored container before it resumes closes its connections");
-    }
+    route_bridged_frames(firewall).await?;
+    firewall.status(access::SECTION).await?;
     ipv6::open()?;
     sysctl::set(&format!("net/ipv4/conf/{BRIDGE}/proxy_arp"), "1")?;
     sysctl::set(&format!("net/ipv4/neigh/{BRIDGE}/proxy_delay"), "0")?;
-    if let Err(error) = untrack_held_packets().await {
-        tracing::warn!(%error, "packets that were held during a move pass connection tracking twice");
-    }
-    resolver::set_up(range).await;
-    iptables::open(range, chain).await
+    resolver::set_up(firewall).await;
+    host_firewall::open(firewall).await
 }
 
 /// Exempts packets that come out of the hold device from connection tracking, which they passed on their way in.
-pub fn notrack_rules() -> String {
-    let chain = format!("inet {BRIDGE} held");
-    format!(
-        "add table inet {BRIDGE}; add chain {chain} {{ type filter hook prerouting priority raw; }}; flush chain {chain}; \
-         add rule {chain} iifname {} notrack",
-        packet_buffer::DEVICE
-    )
+pub(crate) fn held_table() -> Table {
+    Table::new(format!("inet {HELD}"), untrack_held()).optional("held packets are exempted from conntrack by iptables")
 }
 
-/// Kernels lack one or the other: NVIDIA's for Jetson has no `raw` table for iptables.
-async fn untrack_held_packets() -> Result<(), Error> {
-    match nft::apply(&format!("{}\n", notrack_rules())).await {
-        Err(_) => iptables::untrack_held_packets().await,
-        done => done,
-    }
+fn untrack_held() -> String {
+    format!("chain untrack-held {{ {} iifname {} notrack; }}", hook::UNTRACKED, packet_buffer::DEVICE)
+}
+
+/// The same as a command for `nft --check`.
+pub fn notrack_rules() -> String {
+    format!("table inet {HELD} {{ {}; }}", untrack_held())
 }
 
 /// Switches on forwarding of IPv4 and IPv6. Docker with its nftables backend leaves that to the host, and without it neither
@@ -65,20 +55,26 @@ pub fn enable_forwarding() -> Result<(), Error> {
 }
 
 /// Frames that containers send each other go through this host.
-async fn route_bridged_frames(range: Range) -> Result<(), Error> {
+async fn route_bridged_frames(firewall: &Firewall) -> Result<(), Error> {
     let own = own_mac().map_err(|error| Error::Network(format!("read the MAC address of {BRIDGE}: {error}")))?;
     // Nobody wants to be told of a shorter way.
     for interface in ["all", BRIDGE] {
         sysctl::set(&format!("net/ipv4/conf/{interface}/send_redirects"), "0")?;
     }
-    match nft::apply(&frames(range, own, &format!("ibrname != {BRIDGE}"))).await {
-        // Not every kernel tells bridges apart (NFT_BRIDGE_META). Uplinks and virtual machines are no containers.
-        Err(_) => nft::apply(&frames(range, own, "iifkind != veth")).await,
-        done => done,
-    }
+    firewall.open(BRIDGE, |wanted| wanted.bridge = Some(own)).await
 }
 
-/// In place of an earlier one: the containers' [addresses](mac) become the bridge's own. Only they themselves can say, over IPv6,
+/// The table for a bridge with this MAC address.
+pub(crate) fn frames_table(range: Range, own: [u8; 6]) -> Table {
+    // Not every kernel tells bridges apart (NFT_BRIDGE_META). Uplinks and virtual machines are no containers.
+    Table::new(format!("bridge {BRIDGE}"), frames(range, own, &format!("ibrname != {BRIDGE}"))).or(frames(
+        range,
+        own,
+        "iifkind != veth",
+    ))
+}
+
+/// The containers' [addresses](mac) become the bridge's own. Only they themselves can say, over IPv6,
 /// that they are still there. What comes from `elsewhere` is left alone: this host's routers may be on another bridge.
 ///
 /// A container that claimed its neighbour's address would get what is for that one. So whatever it says by ARP (RFC
@@ -92,10 +88,9 @@ fn frames(range: Range, own: [u8; 6], elsewhere: &str) -> String {
     let first = mac(Address(Ipv4Addr::from_bits(range.network.to_bits() & mask)));
     let containers = format!("ether daddr & ff:ff:{a:02x}:{b:02x}:{c:02x}:{d:02x} == {first}");
     let (six, becomes) = (range.six, format!("meta pkttype set host ether daddr set {own}"));
-    let six_network = six.to_bits() >> 64;
+    let (six_network, header) = (six.to_bits() >> 64, hook::BRIDGE_FRAMES);
     format!(
-        "table bridge {BRIDGE}\ndelete table bridge {BRIDGE}\ntable bridge {BRIDGE} {{\n\
-         chain frames {{\ntype filter hook prerouting priority dstnat; policy accept;\n\
+        "chain route-frames {{\n{header}\n\
          meta {elsewhere} accept\n\
          meta protocol arp arp saddr ip {range} @nh,64,16 set 0x0242 @nh,80,32 set @nh,112,32\n\
          meta protocol ip6 icmpv6 type {{ nd-router-solicit, nd-router-advert, nd-redirect }} drop\n\
@@ -105,7 +100,7 @@ fn frames(range: Range, own: [u8; 6], elsewhere: &str) -> String {
          @th,208,16 set 0x0242 @th,224,32 set @th,160,32\n\
          {containers} ether type ip {becomes}\n\
          icmpv6 type {{ nd-neighbor-solicit, nd-neighbor-advert }} accept\n\
-         {containers} ip6 daddr {six}/64 {becomes}\n}}\n}}\n"
+         {containers} ip6 daddr {six}/64 {becomes}\n}}\n"
     )
 }
 
@@ -116,8 +111,8 @@ mod tests {
 
     use tun_rs::{DeviceBuilder, Layer};
 
-    use super::iptables::{DOCKER_CHAIN, chain_beside_docker, run as iptables};
     use super::*;
+    use crate::iptables::{DOCKER_CHAIN, chain_beside_docker, run as iptables};
     use crate::testing::{Namespace, RANGE, become_site, in_namespace_of, inside, ip};
     use crate::{NextHop, Routes};
 
@@ -138,7 +133,7 @@ mod tests {
         std::thread::spawn(|| {
             become_site();
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-            runtime.block_on(route_bridged_frames(RANGE)).expect("nftables is there");
+            runtime.block_on(route_bridged_frames(&Firewall::new(RANGE))).expect("nftables is there");
             let cable = DeviceBuilder::new().name("u0").layer(Layer::L2).build_sync().expect("root may make a device");
             ip("link add uplink type bridge");
             ip("link set u0 master uplink up");
@@ -172,8 +167,8 @@ mod tests {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
             runtime.block_on(async {
                 let open = async || {
-                    let chain = chain_beside_docker().await.expect("iptables is there");
-                    configure_host(RANGE, chain).await.expect("it takes the rules");
+                    let chain = chain_beside_docker("iptables").await.expect("iptables is there");
+                    configure_host(&Firewall::new(RANGE)).await.expect("it takes the rules");
                     let rules = iptables("iptables", &["-S", chain]).await.expect("iptables is there");
                     assert!(String::from_utf8_lossy(&rules.stdout).contains("-d 10.50.0.0/16 -j ACCEPT"), "{rules:?}");
                     chain
@@ -227,7 +222,7 @@ mod tests {
             runtime.block_on(async {
                 let routes = Routes::open(RANGE).expect("netlink");
                 for _ in 0..2 {
-                    route_bridged_frames(RANGE).await.expect("nftables is there");
+                    route_bridged_frames(routes.firewall()).await.expect("nftables is there");
                 }
                 let address = Address(Ipv4Addr::new(10, 50, 0, 3));
                 neighbour.send(&[1]).expect("sent");
@@ -255,7 +250,7 @@ mod tests {
             become_site();
             let (thief, owner) = (plug(2), plug(3));
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-            runtime.block_on(route_bridged_frames(RANGE)).expect("nftables is there");
+            runtime.block_on(route_bridged_frames(&Firewall::new(RANGE))).expect("nftables is there");
             let (site, own) = (RANGE.gateway(), Ipv4Addr::new(10, 50, 0, 3));
             let four = (IpAddr::from(site), IpAddr::from(own), "16");
             let six = (IpAddr::from(RANGE.to_ipv6(site)), IpAddr::from(RANGE.to_ipv6(own)), "64 nodad");

@@ -20,16 +20,13 @@ use rtnetlink::sys::protocols::NETLINK_SOCK_DIAG;
 use rtnetlink::sys::{Socket, SocketAddr};
 use rtnetlink::{Handle, RouteMessageBuilder};
 
-use super::interface::BRIDGE;
-use super::netlink::{self, METRIC_DEVICE, add_mark_rule, default_route, remove, replace};
-use super::{Range, ipv6, lan, mute, nft, packet_buffer};
+use super::firewall::{Family, Firewall, Table, hook, mark, policy};
+use super::netlink::{self, METRIC_DEVICE, default_route, remove, replace};
+use super::{Range, ipv6, lan, mute, packet_buffer};
 use crate::Error;
 
-/// The bit of a packet's mark, beside [that of replies](super::reply_routing).
-pub(super) const MARK: u32 = 0x0200_0000;
-
-/// Marked packets have a route of their own, in a table of this number. If its device goes, they go as all others.
-const TABLE: u32 = 102;
+/// The tables with the rules around a freeze: this module's, and that of [`mute`].
+pub(super) const SECTION: &str = "godwit-freeze";
 
 /// A round trip to a client, and the program's time to accept the connection.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(300);
@@ -39,19 +36,15 @@ const ANSWERING: Duration = Duration::from_millis(5);
 
 const LOOK: Duration = Duration::from_millis(1);
 
-/// Installs the firewall rules, which hold nothing yet. Precedes each [`hold`]: a reload of the host's firewall removes them.
-pub(super) async fn install(range: Range, address: Ipv4Addr) -> Result<(), Error> {
-    let mut all = rules("ip", &format!("{}/{}", range.network, range.prefix));
-    if ipv6::is_enabled() {
-        all += &rules("ip6", &format!("{}/64", range.six));
-    }
-    nft::apply(&(all + &mute::rules(range, address))).await
+/// Makes sure of the firewall rules, which hold nothing yet, and ends the [`mute`] of an earlier freeze. Precedes each [`hold`].
+pub(super) async fn prepare(firewall: &Firewall, address: Ipv4Addr) -> Result<(), Error> {
+    firewall.open(SECTION, |_| ()).await?;
+    mute::unmute(firewall, address).await
 }
 
 /// Diverts the SYNs for an address into the device, until [`release`].
 pub(super) async fn hold(handle: &Handle, range: Range, device: u32, address: Ipv4Addr) -> Result<(), Error> {
-    for (family, route) in routes(range, address) {
-        add_mark_rule(handle, family, TABLE, MARK).await.map_err(netlink::failed("add the rule for held SYNs"))?;
+    for route in routes(range, address) {
         replace(handle, route.output_interface(device))
             .await
             .map_err(netlink::failed("add the route for held SYNs"))?;
@@ -61,41 +54,36 @@ pub(super) async fn hold(handle: &Handle, range: Range, device: u32, address: Ip
 
 /// Routes the SYNs for an address like its other packets again.
 pub(super) async fn release(handle: &Handle, range: Range, address: Ipv4Addr) -> Result<(), Error> {
-    for (_, route) in routes(range, address) {
+    for route in routes(range, address) {
         remove(handle, route).await.map_err(netlink::failed("remove the routes for held SYNs"))?;
     }
     Ok(())
 }
 
-/// The host routes of a container's addresses in [`TABLE`].
-fn routes(range: Range, address: Ipv4Addr) -> Vec<(AddressFamily, RouteMessageBuilder<IpAddr>)> {
+/// The host routes of a container's addresses for marked SYNs. If their device goes, SYNs take the usual routes.
+fn routes(range: Range, address: Ipv4Addr) -> Vec<RouteMessageBuilder<IpAddr>> {
     let six = ipv6::is_enabled().then(|| (AddressFamily::Inet6, range.to_ipv6(address).into(), 128));
     let route = |(family, address, prefix)| {
-        Some((family, default_route(family, TABLE).priority(METRIC_DEVICE).destination_prefix(address, prefix).ok()?))
+        default_route(family, policy::HELD_SYNS.into()).priority(METRIC_DEVICE).destination_prefix(address, prefix).ok()
     };
     let four = [address].into_iter().chain(lan::address_of(address)).map(|it| (AddressFamily::Inet, it.into(), 32));
     four.chain(six).filter_map(route).collect()
 }
 
-/// The rule for the SYNs to these addresses. The mark stays only on SYNs that it leads into the device: other firewalls read marks too.
-pub(super) fn rule(ip: &str, range: &str) -> String {
-    let device = packet_buffer::DEVICE;
+/// The chain for the SYNs to these addresses. The mark stays only on SYNs that it leads into the device: other firewalls read marks too.
+pub(super) fn chain(ip: &str, range: &str) -> String {
+    let (device, header, held) = (packet_buffer::DEVICE, hook::HOLD_SYNS, mark::HELD_SYN);
     format!(
-        "iifname != {device} {ip} daddr {range} tcp flags & (syn | ack) == syn meta mark set meta mark | {MARK} \
-         fib daddr . mark oifname != {device} meta mark set meta mark ^ {MARK}"
+        "chain hold-syns {{\n{header}\n\
+         iifname != {device} {ip} daddr {range} tcp flags & (syn | ack) == syn meta mark set meta mark | {held} \
+         fib daddr . mark oifname != {device} meta mark set meta mark ^ {held}\n}}\n"
     )
 }
 
-/// The chain for one address family.
-fn rules(ip: &str, range: &str) -> String {
-    let rule = rule(ip, range);
-    format!(
-        "table {ip} {BRIDGE} {{ chain knock {{ type filter hook prerouting priority dstnat + 11; }}; }}\n\
-         flush chain {ip} {BRIDGE} knock\n\
-         table {ip} {BRIDGE} {{ chain knock {{\n\
-         {rule}\n\
-         }}; }}\n"
-    )
+/// The table of one address family.
+pub(crate) fn table(family: &Family) -> Table {
+    Table::new(format!("{} {SECTION}", family.ip), chain(family.ip, &family.range) + &mute::chain(family))
+        .optional("connections that open or close during a move may be lost")
 }
 
 /// Waits until the programs in the network namespace of this process have accepted all connections that are being made, or for as

@@ -4,20 +4,17 @@
 //! tuple, and while the first one's entry exists, NAT gives the second another source port. No other site knows that translation,
 //! so the container's next move would reset the connection.
 
-use super::interface::BRIDGE;
-use super::{Range, nft};
-use crate::Error;
+use super::Range;
+use super::firewall::{Table, hook};
 
 /// Long enough for a retransmitted FIN. The kernel's default is 120.
 const TIME_WAIT_S: u32 = 2;
 
-/// Sets the rule, in place of the previous process's.
-pub(super) async fn install(range: Range) -> Result<(), Error> {
-    let rules = format!(
-        "table ip {BRIDGE} {{ chain time-wait {{ type filter hook postrouting priority filter; }}\n\
-         ct timeout closed {{ protocol tcp; l3proto ip; policy = {{ time_wait: {TIME_WAIT_S} }}; }}\n}}\n\
-         flush chain ip {BRIDGE} time-wait\n\
-         add rule ip {BRIDGE} time-wait ct state new ip daddr {range} meta l4proto tcp ct timeout set \"closed\"\n"
+pub(crate) fn table(range: Range) -> Table {
+    let body = format!(
+        "ct timeout closed {{ protocol tcp; l3proto ip; policy = {{ time_wait: {TIME_WAIT_S} }}; }}\n\
+         chain shorten-time-wait {{\n{}\nct state new ip daddr {range} meta l4proto tcp ct timeout set \"closed\"\n}}\n",
+        hook::BEFORE_SOURCE_NAT
     );
-    nft::apply(&rules).await
+    Table::new("ip godwit-time-wait", body).optional("a move may reset a connection that reuses a port")
 }

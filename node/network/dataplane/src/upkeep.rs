@@ -26,7 +26,7 @@ type LegacyTable = [u8; 84];
 /// The version of this network namespace's firewall.
 #[derive(Debug, PartialEq, Eq)]
 struct Generation {
-    nftables: [u8; 4],
+    nftables: u32,
     legacy: Vec<LegacyTable>,
 }
 
@@ -40,7 +40,7 @@ impl Generation {
 }
 
 /// Sends `NFT_MSG_GETGEN` of `linux/netfilter/nf_tables.h`. The kernel answers before `send` returns.
-fn nftables_generation() -> io::Result<[u8; 4]> {
+pub(crate) fn nftables_generation() -> io::Result<u32> {
     const GET: u16 = 0x0a10;
     const ANSWER: u16 = 0x0a0f;
     const REQUEST: u16 = 1;
@@ -52,7 +52,7 @@ fn nftables_generation() -> io::Result<[u8; 4]> {
     let (answer, _) = kernel.recv_from_full()?;
     // `NFTA_GEN_ID` is the first attribute.
     let id = answer.get(24..28).filter(|_| answer[4..6] == ANSWER.to_ne_bytes());
-    id.and_then(|id| id.try_into().ok()).ok_or_else(|| io::ErrorKind::InvalidData.into())
+    id.and_then(|id| id.try_into().ok()).map(u32::from_be_bytes).ok_or_else(|| io::ErrorKind::InvalidData.into())
 }
 
 #[allow(unsafe_code)] // No dependency wraps this socket option.
@@ -180,7 +180,7 @@ mod tests {
     #[test]
     fn a_check_holds_for_a_shorter_time_beside_a_legacy_table() {
         let holds = |tables: usize| {
-            let generation = || Generation { nftables: [0; 4], legacy: vec![[0; 84]; tables] };
+            let generation = || Generation { nftables: 0, legacy: vec![[0; 84]; tables] };
             let then = Instant::now().checked_sub(TRUSTED_WITH_LEGACY).unwrap();
             Checked(Some((generation(), then))).holds(Some(&generation()))
         };

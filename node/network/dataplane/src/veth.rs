@@ -17,7 +17,7 @@ use tokio::task::spawn_blocking;
 use crate::bridge_ports::BridgePorts;
 use crate::interface::{mac_bytes, own_mac};
 use crate::netlink::{self, failed, index_of};
-use crate::{BRIDGE, Error, Range, iptables, ipv6, resolver, setup};
+use crate::{BRIDGE, Error, Firewall, Range, ipv6, resolver, setup};
 
 /// Begins the name of each container's veth.
 const PREFIX: &str = "gw";
@@ -29,23 +29,25 @@ const DIGITS: usize = 12;
 const RETRY: Duration = Duration::from_secs(5);
 
 /// Creates the bridge with the mesh's range, opens the firewall for it, and attaches the containers that have lost it. Idempotent.
-pub async fn open(range: Range) -> Result<(), Error> {
-    open_with(range, mac_bytes(Address(range.gateway()))).await
+pub async fn open(firewall: &Firewall) -> Result<(), Error> {
+    open_with(firewall, mac_bytes(Address(firewall.range().gateway()))).await
 }
 
-async fn open_with(range: Range, mac: [u8; 6]) -> Result<(), Error> {
+async fn open_with(firewall: &Firewall, mac: [u8; 6]) -> Result<(), Error> {
+    let range = firewall.range();
     netlink::session(None, async move |handle| set_up_bridge(&handle, range, mac).await).await?;
-    setup::configure_host(range, iptables::chain_beside_docker().await?).await?;
+    setup::configure_host(firewall).await?;
     spawn_blocking(attach_all).await?.map_err(failed(format!("attach the containers to {BRIDGE}")))
 }
 
 /// Creates the bridge again as soon as it is deleted, as by Docker with its network of an earlier release. Never returns.
-pub async fn keep(range: Range) {
+pub async fn keep(firewall: &Firewall) {
+    let range = firewall.range();
     let mut links = BridgePorts::watch(range).inspect_err(|error| tracing::warn!(%error, "cannot watch {BRIDGE}")).ok();
     let (mut mac, mut is_whole) = (mac_bytes(Address(range.gateway())), true);
     loop {
         if !is_whole || index_of(BRIDGE).is_err() {
-            let opened = open_with(range, mac).await;
+            let opened = open_with(firewall, mac).await;
             is_whole = opened.inspect_err(|error| tracing::warn!(%error, "cannot create {BRIDGE} again")).is_ok();
         }
         // Containers have cached this address for the gateway, and for all that run elsewhere.
@@ -150,7 +152,7 @@ mod tests {
             mount(nothing, "/sys", Some("sysfs"), MsFlags::empty(), nothing).expect("root may mount");
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
             // Docker's bridge has a random MAC address.
-            runtime.block_on(open_with(RANGE, [2, 1, 2, 3, 4, 5])).unwrap();
+            runtime.block_on(open_with(&Firewall::new(RANGE), [2, 1, 2, 3, 4, 5])).unwrap();
             runtime.block_on(test);
         };
         std::thread::spawn(site).join().expect("as promised");
@@ -194,7 +196,7 @@ mod tests {
     #[test]
     fn a_container_is_plugged_in_and_out() {
         at_site(async {
-            open(RANGE).await.unwrap();
+            open(&Firewall::new(RANGE)).await.unwrap();
             assert_shows(&format!("ip address show {BRIDGE}"), &["inet 10.50.0.1/16 scope global", ",UP"]);
             let (container, enter) = namespace();
             let network = NetworkOptions { lan_address: Some([192, 0, 2, 7].into()), ..NetworkOptions::default() };
@@ -252,7 +254,7 @@ mod tests {
         at_site(async {
             let (container, _) = namespace();
             plug_in(&container, &NetworkOptions::default()).await;
-            tokio::spawn(keep(RANGE));
+            tokio::spawn(async { keep(&Firewall::new(RANGE)).await });
             tokio::time::sleep(Duration::from_millis(1)).await;
             ip(&format!("link delete {BRIDGE}"));
             while !is_plugged(CONTAINER) {

@@ -11,7 +11,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use godwit_config::storage::markers::Markers;
-use godwit_containers::{ErrorKind, Range};
+use godwit_containers::ErrorKind;
+use godwit_dataplane::Firewall;
 use godwit_dataplane::bridge_ports::BridgePorts;
 use godwit_dataplane::isolation::{Isolation, Tenancy};
 use godwit_dataplane::zone::{Reach, Zone};
@@ -35,7 +36,7 @@ const POLL: (Duration, Duration) = (Duration::from_millis(5), Duration::from_sec
 /// The interval at which the markers are read again while any holds a note, and a failure is retried.
 const SOON: Duration = Duration::from_secs(2);
 
-/// The interval between checks that the kernel still has the firewall rules.
+/// The longest pause between two looks at the bridge's ports.
 const CHECK: Duration = Duration::from_secs(30);
 
 /// The pause before the ledger's next change is followed, for each container of the mesh and at most: the rules list them all.
@@ -53,10 +54,10 @@ pub struct Tenants {
 
 impl Tenants {
     /// Starts the task. It changes nothing on a host without the mesh's bridge, unless it is asked to keep containers apart.
-    pub fn start(range: Range, ledger: watch::Receiver<State>, unsettled: Markers) -> Result<Self, ErrorKind> {
+    pub fn start(firewall: Firewall, ledger: watch::Receiver<State>, unsettled: Markers) -> Result<Self, ErrorKind> {
         let (waiting, calls) = mpsc::channel(WAITING_MAX);
-        let (changed, ports) = (Arc::new(Notify::new()), BridgePorts::watch(range)?);
-        let (rules, rested) = (Isolation::new(range), Instant::now());
+        let (changed, ports) = (Arc::new(Notify::new()), BridgePorts::watch(firewall.range())?);
+        let (rules, rested) = (Isolation::new(firewall), Instant::now());
         let keeper = Keeper { ledger, unsettled, ports, rules, is_stale: true, has_notes: false, rested };
         tokio::spawn(keeper.run(calls, Arc::clone(&changed)));
         Ok(Self { waiting, changed })
@@ -136,7 +137,7 @@ struct Keeper {
 impl Keeper {
     async fn run(mut self, mut calls: mpsc::Receiver<Waiting>, changed: Arc<Notify>) {
         let (mut waiting, mut has_failed) = (Vec::<Waiting>::new(), false);
-        let (mut linked, mut checked) = (Instant::now(), Instant::now());
+        let mut linked = Instant::now();
         loop {
             if !waiting.is_empty() || BridgePorts::has_bridge() {
                 self.refresh();
@@ -144,8 +145,7 @@ impl Keeper {
             if !self.rules.is_active() {
                 waiting.drain(..).for_each(|call| drop(call.send(Ok(()))));
             }
-            if !waiting.is_empty() || checked.elapsed() >= CHECK {
-                checked = Instant::now();
+            if !waiting.is_empty() {
                 self.rules.check().await;
             }
             let applied = if waiting.is_empty() && !BridgePorts::has_bridge() { Ok(true) } else { self.apply().await };

@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
-use godwit_dataplane::Range;
 use godwit_dataplane::tunnel::Tunnel;
+use godwit_dataplane::{Firewall, Range};
 pub use godwit_options::engine::{EngineKind, KubernetesSettings};
 use godwit_protocol::bounded::Text;
 use godwit_protocol::device::{Build, DeviceKind, DeviceNeeds};
@@ -57,6 +57,8 @@ pub struct Config {
     pub range: Range,
     /// To sites on other networks.
     pub tunnel: Tunnel,
+    /// The site's firewall rules and policy rules.
+    pub firewall: Firewall,
 }
 
 impl Config {

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use godwit_dataplane::entry::EntryRules;
-use godwit_dataplane::{NextHop, PacketSink, host_firewall, veth};
+use godwit_dataplane::{Firewall, NextHop, PacketSink, veth};
 use godwit_kube::lifecycle::Handler;
 use godwit_oci::fence::Deadline;
 use godwit_protocol::capacity::Platform;
@@ -109,11 +109,14 @@ impl LazyRuntime {
         self.port_owners.get_or_init(|| Arc::new(owners));
     }
 
-    /// Keeps the bridge, and the host's firewall open for containers, from the first connection to the engine on. Never returns.
+    /// Keeps the bridge and the site's firewall rules in place, from the first connection to the engine on. Never returns.
     pub async fn keep_firewall_open(self: Arc<Self>) {
         self.connected.notified().await;
-        let firewall = host_firewall::keep_open(self.config.range, matches!(self.kind, EngineKind::Docker(_)));
-        tokio::join!(firewall, veth::keep(self.config.range));
+        tokio::join!(self.firewall().keep(), veth::keep(self.firewall()));
+    }
+
+    pub const fn firewall(&self) -> &Firewall {
+        &self.config.firewall
     }
 
     /// The containers whose `after-move` hook has failed, each with a clause that says how.

@@ -1,7 +1,7 @@
 //! Stops a site's containers, and undoes what the site has set up in the kernel. No data is deleted.
 
 use futures::future::join_all;
-use godwit_dataplane::{BRIDGE, Range, host_firewall, iptables, netlink, nft};
+use godwit_dataplane::{BRIDGE, Range, firewall, host_firewall, netlink};
 
 use super::config::EngineKind;
 use super::containers::SleepOps;
@@ -34,10 +34,7 @@ pub fn clear_namespaces(run: &std::path::Path) {
 
 /// Removes the site's firewall rules, routes, policy rules and bridge; with runc its cgroups and AppArmor profile too.
 pub async fn clear_kernel(engine: &EngineKind, range: Range) -> Result<(), ErrorKind> {
-    iptables::close(range).await;
-    let tables = nft::run(&["list", "tables"], "").await?;
-    let ours = tables.lines().filter(|line| line.split(' ').nth(2).is_some_and(|name| name.starts_with("godwit")));
-    nft::apply(&ours.map(|table| format!("delete {table}\n")).collect::<String>()).await?;
+    firewall::delete_tables().await?;
 
     let flushed = netlink::session(None, async move |handle| {
         netlink::flush(&handle).await;

@@ -169,10 +169,16 @@ pub const KEYS: &[Key] = &[
          \"192.168.1.10:53\"].",
     ),
     key(
+        "routed_networks",
+        "[]",
+        "Networks whose machines may reach every port of the containers through this site, by a route to the mesh's \
+         range, for example [\"192.168.1.0/24\"]. All others reach only published ports.",
+    ),
+    key(
         "dns_routed",
         "false",
-        "Whether the LAN has a route to the mesh's range. If so, it is told containers' own addresses, and otherwise \
-         those of sites that publish their ports.",
+        "Whether the machines of routed_networks have a route to the mesh's range. If so, they are told containers' own \
+         addresses, and otherwise those of sites that publish their ports.",
     ),
     key(
         "ingress_listen",

@@ -83,6 +83,8 @@ pub struct Config {
     pub ingress: Option<SocketAddr>,
     /// The addresses at which the site answers `NAME.godwit` for its host and its LAN.
     pub dns_listen: Vec<std::net::SocketAddrV4>,
+    /// The networks that may route to the containers' addresses.
+    pub routed_networks: Vec<ipnet::IpNet>,
     /// Whether the LAN has a route to the containers' addresses.
     pub dns_routed: bool,
     /// How containers follow their clients.
@@ -299,6 +301,7 @@ impl Config {
             },
             ingress: layers.get("ingress_listen", parse::optional_socket)?,
             dns_listen: layers.get("dns_listen", parse::dns_addresses)?,
+            routed_networks: layers.get("routed_networks", parse::networks)?,
             dns_routed: layers.get("dns_routed", parse::boolean)?,
             mobility: layers.get("mobility", parse::mobility)?,
             patience: timeouts(layers, deadline_scale)?,

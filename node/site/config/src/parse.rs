@@ -203,6 +203,10 @@ pub(super) fn dns_addresses(value: &Value) -> Result<Vec<std::net::SocketAddrV4>
     all.ok_or_else(|| r#"a list of this host's IPv4 addresses with ports, such as ["192.168.1.10:53"]"#.to_owned())
 }
 
+pub(super) fn networks(value: &Value) -> Result<Vec<ipnet::IpNet>, String> {
+    list(value).ok_or_else(|| "a list of IPv4 or IPv6 networks, such as [\"192.168.1.0/24\"]".to_owned())
+}
+
 pub(super) fn class(value: &Value) -> Result<SiteClass, String> {
     let named = [SiteClass::Edge, SiteClass::Cloud].into_iter().find(|class| text(value) == Some(class.name()));
     named.ok_or_else(|| "\"edge\" or \"cloud\"".to_owned())

@@ -240,6 +240,7 @@ fn every_bad_value_is_refused_by_the_name_of_its_key() {
         ("oidc_device_secret_file", "'/etc/godwit/secret'"), // without its client
         ("ingress_listen", "'4181'"),
         ("dns_listen", "['0.0.0.0:53']"),
+        ("routed_networks", "['192.168.1.10']"),
         ("dns_routed", "'perhaps'"),
         ("entry_ports", "['90-80']"),
         ("guest_entry_ports", "['0']"),

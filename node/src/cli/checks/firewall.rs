@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
 
 use godwit_config::Config;
-use godwit_dataplane::host_firewall::{firewalld, listing};
+use godwit_dataplane::host_firewall::firewalld;
+use godwit_dataplane::iptables;
 use libp2p::Multiaddr;
 use libp2p::multiaddr::Protocol;
 
@@ -42,8 +43,9 @@ pub async fn checks(config: &Config) -> Vec<CheckResult> {
             format!("{add}; {add} --permanent")
         }));
     }
-    if listing(["filter", "ufw-before-input"]).await.contains("ufw-user-input") {
-        let rules = ufw_rules(&listing(["filter", "ufw-user-input"]).await, &listing(["filter", "INPUT"]).await);
+    let listing = |chain| iptables::listing("iptables", ["filter", chain]);
+    if listing("ufw-before-input").await.contains("ufw-user-input") {
+        let rules = ufw_rules(&listing("ufw-user-input").await, &listing("INPUT").await);
         checks
             .push(check("ports in ufw", &ports, &rules, |closed| format!("ufw allow {}", closed.join("; ufw allow "))));
     }

@@ -15,6 +15,7 @@ use godwit_os::deadline::program::output_of;
 use godwit_os::file::WriteOptions;
 
 use crate::Error;
+use crate::firewall::{Family, Table, hook, mark};
 use crate::upkeep::Checked;
 use crate::{BRIDGE, Range, nft};
 
@@ -36,11 +37,10 @@ pub const RELOAD: &str = "run `firewall-cmd --reload`, after `firewall-cmd --run
     runtime rules are to stay. That may flush iptables. Godwit needs firewalld 0.9 or newer";
 
 /// Maintains the policies of a mesh.
-pub(super) struct Policies {
+pub(crate) struct Policies {
     range: Range,
     /// None after a reload: another would change nothing until a policy is written again.
     next_attempt: Option<Instant>,
-    has_own_chains: bool,
     has_checked_zone: bool,
     checked: Checked,
 }
@@ -48,7 +48,7 @@ pub(super) struct Policies {
 impl Policies {
     pub fn new(range: Range) -> Self {
         let (next_attempt, checked) = (Some(Instant::now()), Checked::default());
-        Self { range, next_attempt, has_own_chains: false, has_checked_zone: false, checked }
+        Self { range, next_attempt, has_checked_zone: false, checked }
     }
 
     /// Writes the policies if firewalld is installed, and activates them if it filters without them.
@@ -71,17 +71,7 @@ impl Policies {
             write(ZONE, zone(self.range))?;
         }
         self.has_checked_zone = true;
-        self.add_own_chains().await.and(self.activate().await)
-    }
-
-    async fn add_own_chains(&mut self) -> Result<(), Error> {
-        if !self.has_own_chains {
-            nft::apply(&invalid_rules(self.range)).await?;
-            self.has_own_chains = true;
-            // Not every kernel looks up sockets for its firewall (NFT_SOCKET).
-            nft::apply(&resumed_rules(self.range)).await?;
-        }
-        Ok(())
+        self.activate().await
     }
 
     async fn activate(&mut self) -> Result<(), Error> {
@@ -124,7 +114,7 @@ pub async fn table() -> Option<String> {
 
 /// As [`table`], and tells a failure of `nft` from an absent table.
 async fn read_table() -> Result<Option<String>, Error> {
-    Ok(nft::terse_table("firewalld").await?.filter(|table| table.contains("hook forward")))
+    Ok(nft::table("--terse", "inet firewalld").await?.filter(|table| table.contains("hook forward")))
 }
 
 /// Whether firewalld's table jumps to both policies.
@@ -229,7 +219,7 @@ fn returns_after_flush(line: &str, range: Range) -> bool {
     let Some(rule) = line.strip_prefix("-A ") else { return true };
     let has = |signs: &[&str]| signs.iter().any(|sign| rule.contains(sign));
     let passes = has(&["-j ACCEPT", "-j MASQUERADE"]);
-    let is_ours = passes && has(&[&range.to_string(), &range.six.to_string(), BRIDGE, crate::iptables::LAN_MARK]);
+    let is_ours = passes && has(&[&range.to_string(), &range.six.to_string(), BRIDGE, &format!("{:#x}", mark::LAN)]);
     match rule.strip_prefix("DOCKER-USER ") {
         Some(rest) => is_ours || rest == "-j RETURN",
         None => is_ours || has(&["DOCKER"]) || (passes && !rule.starts_with("INPUT") && has(&[" docker0 ", " br-"])),
@@ -318,27 +308,13 @@ fn policies(range: Range) -> [(&'static str, String); 2] {
 
 /// Turns the mesh's invalid packets into untracked ones, just before firewalld would drop them ahead of all policies. A site sees
 /// only one direction of a connection whose replies take a shorter way, and conntrack calls that invalid.
-fn invalid_rules(range: Range) -> String {
-    let chain = format!("inet {BRIDGE} one-way");
-    let rules = [("ip", range.to_string()), ("ip6", format!("{}/64", range.six))].map(|(ip, range)| {
-        ["saddr", "daddr"].map(|end| format!("add rule {chain} ct state invalid {ip} {end} {range} notrack\n")).concat()
+pub(crate) fn own_table(range: Range, is_installed: bool) -> Table {
+    let rules = Family::both(range).map(|Family { ip, range, .. }| {
+        ["saddr", "daddr"].map(|end| format!("ct state invalid {ip} {end} {range} notrack\n")).concat()
     });
-    format!(
-        "add table inet {BRIDGE}\nadd chain {chain} {{ type filter hook forward priority filter + 9; }}\n\
-         flush chain {chain}\n{}",
-        rules.concat()
-    )
-}
-
-/// Does for firewalld what [`super::resumed_connections`] does in iptables. No policy can match a socket, so the segment takes
-/// loopback, which firewalld accepts. The socket's acknowledgement then creates the conntrack entry.
-fn resumed_rules(range: Range) -> String {
-    let chain = format!("ip {BRIDGE} resumed");
-    format!(
-        "add table ip {BRIDGE}\nadd chain {chain} {{ type filter hook input priority filter + 9; }}\nflush chain {chain}\n\
-         add rule {chain} ip saddr {range} ct state new tcp flags & (syn | ack) == ack socket wildcard 0 \
-         dup to 127.0.0.1 device lo drop\n"
-    )
+    let body = format!("chain untrack-invalid {{\n{}\n{}}}\n", hook::BEFORE_FIREWALLD_FORWARD, rules.concat());
+    Table::new("inet godwit-firewalld", if is_installed { body.as_str() } else { "" })
+        .optional("firewalld may drop the packets of a connection that has moved")
 }
 
 #[cfg(test)]

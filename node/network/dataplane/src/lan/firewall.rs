@@ -4,39 +4,38 @@ use std::net::Ipv4Addr;
 
 use super::segment::Segment;
 use crate::Error;
+use crate::firewall::{Firewall, Table, hook, mark};
 use crate::host_firewall::firewalld;
-use crate::iptables::{self, LAN_MARK};
-use crate::upkeep::{Checked, Installed};
-use crate::{BRIDGE, Range, nft, outgoing, syn_hold, sysctl, tunnel};
+use crate::upkeep::Checked;
+use crate::{BRIDGE, Range, iptables, outgoing, syn_hold, sysctl, tunnel};
 
-fn table(address: Ipv4Addr) -> String {
-    format!("ip godwit-lan-{address}")
+fn section(address: Ipv4Addr) -> String {
+    format!("godwit-lan-{address}")
 }
 
-/// Lets the host forward an address's packets. Idempotent.
-pub(super) async fn open(range: Range, segment: &Segment, address: Ipv4Addr) -> Result<(), Error> {
+/// Lets the host forward an address's packets. Idempotent. `checked` spares the programs of the host's firewall while that stays the same.
+pub(super) async fn open(
+    firewall: &Firewall,
+    segment: &Segment,
+    address: Ipv4Addr,
+    checked: &mut Checked,
+) -> Result<(), Error> {
     set_parameters(segment)?;
-    install(range, segment, address).await?;
-    pass_host_firewall(address).await
+    set_segment(firewall, address, Some(segment.clone())).await?;
+    let pass_host_firewall = async {
+        iptables::accept_lan_packets().await?;
+        firewalld::pass_address(address, true).await
+    };
+    checked.after_change(pass_host_firewall).await
 }
 
-/// Repeats those steps of [`open`] that a change of the firewall has undone. It serves one address on one segment.
-#[derive(Default)]
-pub(super) struct Upkeep {
-    checked: Checked,
-    installed: Installed,
+pub(super) async fn close(firewall: &Firewall, address: Ipv4Addr) -> Result<(), Error> {
+    set_segment(firewall, address, None).await?;
+    firewalld::pass_address(address, false).await
 }
 
-impl Upkeep {
-    pub async fn reopen(&mut self, range: Range, segment: &Segment, address: Ipv4Addr) -> Result<(), Error> {
-        set_parameters(segment)?;
-        let Self { checked, installed } = self;
-        let check = async {
-            installed.restore(&table(address), install(range, segment, address)).await?;
-            pass_host_firewall(address).await
-        };
-        checked.after_change(check).await
-    }
+async fn set_segment(firewall: &Firewall, address: Ipv4Addr, segment: Option<Segment>) -> Result<(), Error> {
+    firewall.update(&section(address), |wanted| drop(wanted.lan_addresses.insert(address, segment))).await
 }
 
 fn set_parameters(Segment { interface, .. }: &Segment) -> Result<(), Error> {
@@ -45,35 +44,27 @@ fn set_parameters(Segment { interface, .. }: &Segment) -> Result<(), Error> {
     sysctl::set(&format!("net/ipv4/conf/{interface}/send_redirects"), "0")
 }
 
-/// Replaces the address's table.
-///
+/// The table of an address, which is absent without a segment.
+pub(crate) fn rules(range: Range, address: Ipv4Addr, segment: Option<&Segment>) -> Table {
+    Table::new(format!("ip {}", section(address)), segment.map(|its| chains(range, address, its)).unwrap_or_default())
+}
+
 /// A local container's connections to the address get the host's source address, as they do when the address is at another site.
 /// Conntrack calls a packet invalid if it sees only one direction, or remembers an earlier stay, and firewalld would drop that.
-async fn install(range: Range, segment: &Segment, address: Ipv4Addr) -> Result<(), Error> {
-    let Segment { index, own, .. } = segment;
-    let (table, accept) = (table(address), format!("meta mark set meta mark | {LAN_MARK}"));
+fn chains(range: Range, address: Ipv4Addr, Segment { index, own, .. }: &Segment) -> String {
+    let (tunnel, lan, hold_syns) = (tunnel::DEVICE, mark::LAN, syn_hold::chain("ip", &address.to_string()));
+    let accept = format!("meta mark set meta mark | {lan}");
     let sent = format!("ip saddr {address} iifname {{ {BRIDGE}, {} }}", outgoing::DEVICE);
-    let (tunnel, knock) = (tunnel::DEVICE, syn_hold::rule("ip", &address.to_string()));
-    nft::apply(&format!(
-        "table {table}\nflush table {table}\ntable {table} {{\n\
-         chain knock {{\ntype filter hook prerouting priority dstnat + 11;\n{knock}\n}}\n\
-         chain passing {{\ntype filter hook forward priority filter - 5;\n\
+    format!(
+        "{hold_syns}chain pass-iptables {{\n{}\n\
          ip daddr {address} {accept}\n{sent} oif {index} {accept}\n\
          {sent} ct state established,related {accept}\n{sent} ct status dnat {accept}\n}}\n\
-         chain one-way {{\ntype filter hook forward priority filter + 9;\n\
-         ct state invalid meta mark & {LAN_MARK} != 0 notrack\n}}\n\
-         chain neighbours {{\ntype nat hook postrouting priority srcnat - 3;\n\
-         ip saddr {range} ip daddr {address} oifname != {tunnel} snat to {own}\n}}\n}}\n"
-    ))
-    .await
-}
-
-async fn pass_host_firewall(address: Ipv4Addr) -> Result<(), Error> {
-    iptables::accept_lan_packets().await?;
-    firewalld::pass_address(address, true).await
-}
-
-pub(super) async fn close(address: Ipv4Addr) -> Result<(), Error> {
-    nft::apply(&format!("table {0}\ndelete table {0}\n", table(address))).await?;
-    firewalld::pass_address(address, false).await
+         chain untrack-invalid {{\n{}\n\
+         ct state invalid ip daddr {address} notrack\nct state invalid ip saddr {address} meta mark & {lan} != 0 notrack\n}}\n\
+         chain local-clients {{\n{}\n\
+         ip saddr {range} ip daddr {address} oifname != {tunnel} snat to {own}\n}}\n",
+        hook::BEFORE_IPTABLES_FORWARD,
+        hook::BEFORE_FIREWALLD_FORWARD,
+        hook::LAN_SOURCES
+    )
 }

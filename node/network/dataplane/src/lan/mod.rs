@@ -18,6 +18,7 @@ use std::path::Path;
 use std::time::Duration;
 
 pub use defence::probe;
+pub(crate) use firewall::rules;
 use godwit_oci::fence::limit_arp;
 use godwit_oci::lan::{Assignment, MARKERS};
 use godwit_options::NetworkOptions;
@@ -33,6 +34,7 @@ use tokio::sync::Mutex;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::netlink::{METRIC_DEVICE, METRIC_PERSISTENT, failed, host_route, index_of, set_arp_proxy};
+use super::upkeep::Checked;
 use super::{BRIDGE, BufferState, NextHop, Routes, arp, is_neighbour};
 use crate::Error;
 
@@ -86,7 +88,7 @@ impl Routes {
             return Err(Error::Network(format!("another container at this site has the LAN address {address}")));
         }
         match &segment {
-            Some(segment) => firewall::open(self.range, segment, address).await?,
+            Some(segment) => firewall::open(&self.firewall, segment, address, &mut Checked::default()).await?,
             // After a boot the interface may come later than the container.
             None => {
                 tracing::warn!(%container, %address, "no interface is connected to the LAN of the container's address")
@@ -209,7 +211,7 @@ impl Routes {
 
     /// Keeps an address in working order, and deletes its entry some time after its container's removal.
     async fn keep_lan_address(self, address: Ipv4Addr) {
-        let (mut defender, mut rules, mut has_failed) = (None, firewall::Upkeep::default(), false);
+        let (mut defender, mut rules, mut has_failed) = (None, Checked::default(), false);
         loop {
             match self.renew_lan_address(address, &mut defender, &mut rules).await {
                 Ok(false) => return,
@@ -226,7 +228,7 @@ impl Routes {
         &self,
         address: Ipv4Addr,
         defender: &mut Option<(Segment, AbortOnDropHandle<()>)>,
-        rules: &mut firewall::Upkeep,
+        rules: &mut Checked,
     ) -> Result<bool, Error> {
         let (turn, segment) = (CHANGING.lock().await, Segment::of(address));
         let Some(entry) = table::get(address) else { return Ok(false) };
@@ -247,9 +249,9 @@ impl Routes {
             let socket = segment.open(arp::ETHERTYPE).map_err(failed("listen to ARP on the LAN"))?;
             let task = tokio::spawn(defence::defend(socket, segment.clone(), address));
             *defender = Some((segment.clone(), AbortOnDropHandle::new(task)));
-            *rules = firewall::Upkeep::default();
+            *rules = Checked::default();
         }
-        let opened = rules.reopen(self.range, &segment, address).await;
+        let opened = firewall::open(&self.firewall, &segment, address, rules).await;
         drop(turn);
         let probed = match entry.claim {
             Claim::Probing => Some(probe(&segment, address).await.map_err(failed("probe the LAN"))?),
@@ -269,7 +271,7 @@ impl Routes {
 
     async fn delete_lan_entry(&self, entry: Entry) -> Result<(), Error> {
         let address = entry.lan.address;
-        firewall::close(address).await?;
+        firewall::close(&self.firewall, address).await?;
         // This fails on a kernel without ARP tables, which has no fence to remove.
         drop(tokio::task::spawn_blocking(move || limit_arp(address, None)).await);
         let buffer = self.buffer.lock().await;
@@ -284,6 +286,15 @@ impl Routes {
 pub async fn fence(container: ContainerId) -> Result<(), Error> {
     let Some(address) = table::address_of_container(container) else { return Ok(()) };
     apply_lease(address).await
+}
+
+/// Limits the host's ARP answers again after a flush of its firewall, without waiting for the leases' next renewals.
+pub(crate) async fn restore_fences() {
+    for address in table::fenced() {
+        if let Err(error) = apply_lease(address).await {
+            tracing::warn!(%address, %error, "cannot restore the fence of a LAN address");
+        }
+    }
 }
 
 async fn apply_lease(address: Ipv4Addr) -> Result<(), Error> {

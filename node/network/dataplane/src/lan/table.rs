@@ -142,6 +142,12 @@ pub(super) fn remove(address: Ipv4Addr) {
     ENTRIES.lock().remove(&address);
 }
 
+/// The addresses whose containers have a lease.
+pub(super) fn fenced() -> Vec<Ipv4Addr> {
+    let entries: Vec<_> = ENTRIES.lock().values().cloned().collect();
+    entries.iter().filter(|entry| entry.lease().is_some()).map(|entry| entry.lan.address).collect()
+}
+
 pub(super) fn address_of_container(container: ContainerId) -> Option<Ipv4Addr> {
     ENTRIES.lock().values().find(|entry| entry.container == container).map(|entry| entry.lan.address)
 }

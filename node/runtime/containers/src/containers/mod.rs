@@ -160,7 +160,7 @@ impl Containers {
             fs::create_dir_all(&config.state).map_err(ErrorKind::io("create", &config.state))?;
             // First, because this is repeated every second while the engine is away.
             let engine = connect.await?;
-            let routes = Routes::open(config.range)?.with_tunnel(&config.tunnel).await;
+            let routes = Routes::open(config.range)?.with_firewall(&config.firewall).with_tunnel(&config.tunnel).await;
             let (precopies, cpu_samples) = (Mutex::default(), Mutex::default());
             let (outgoing, incoming) = (Mutex::default(), Mutex::default());
             // At startup, and not during the first migration's downtime. `doctor` says what is wrong, if anything is.

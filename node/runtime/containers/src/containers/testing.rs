@@ -35,6 +35,7 @@ pub struct Idle {
 /// The container of [`spec`], whose address is not one of this mesh: no test touches the machine's routes.
 pub fn containers(directory: &Path, state: State) -> Containers {
     let range = Range { network: Ipv4Addr::new(192, 0, 2, 0), prefix: 24, six: Ipv6Addr::UNSPECIFIED };
+    let firewall = godwit_dataplane::Firewall::new(range);
     let found = Container {
         was_oom_killed: false,
         id: "here".into(),
@@ -54,6 +55,7 @@ pub fn containers(directory: &Path, state: State) -> Containers {
         mesh: MeshId([1; 32]),
         range,
         tunnel: Tunnel::new().0,
+        firewall: firewall.clone(),
     };
     Containers {
         kind: EngineKind::Runc,
@@ -62,7 +64,7 @@ pub fn containers(directory: &Path, state: State) -> Containers {
         engine: Arc::new(Idle { found, is_starting: false, is_gone: false }),
         sleepers: super::Sleepers::open(&config),
         config,
-        routes: Routes::open(range).unwrap(),
+        routes: Routes::open(range).unwrap().with_firewall(&firewall),
         pending_starts: Default::default(),
         precopies: Mutex::default(),
         early_precopies: Mutex::default(),

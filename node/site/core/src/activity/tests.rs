@@ -23,13 +23,15 @@ const STARTS: [Request; 7] = {
 /// A runtime whose engine never answers.
 pub fn absent_engine(root: &Path) -> Arc<LazyRuntime> {
     let mesh = MeshId([1; 32]);
+    let range = Range::of(&mesh, [10, 77, 0, 0].into(), 16);
     let config = Config {
         state: root.join("engine"),
         run: root.join("run"),
         criu: "criu".into(),
         mesh,
-        range: Range::of(&mesh, [10, 77, 0, 0].into(), 16),
+        range,
         tunnel: Tunnel::new().0,
+        firewall: godwit_dataplane::Firewall::new(range),
     };
     Arc::new(LazyRuntime::new(EngineKind::Docker(root.join("no-engine.sock")), config))
 }

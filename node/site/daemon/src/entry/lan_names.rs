@@ -107,10 +107,12 @@ impl Names for LanDirectory {
         !self.context.range.holds(asker) && matches!(asker, IpAddr::V4(asker) if is_near(asker))
     }
 
-    async fn resolve(&self, _: IpAddr, name: &str) -> Vec<Ipv4Addr> {
+    async fn resolve(&self, asker: IpAddr, name: &str) -> Vec<Ipv4Addr> {
         let Ok(snapshot) = self.snapshots.latest().await else { return Vec::new() };
         let Some(id) = self.find(&snapshot.state, name) else { return Vec::new() };
-        if self.listen.ip().is_loopback() || self.context.config.dns_routed {
+        let config = &self.context.config;
+        let is_routed = config.dns_routed && config.routed_networks.iter().any(|network| network.contains(&asker));
+        if self.listen.ip().is_loopback() || is_routed {
             return Vec::from_iter(snapshot.state.container(&id).map(|known| known.register.address.0));
         }
         let sites = snapshot.serving_sites(&id, &self.states.table());

@@ -172,6 +172,10 @@ impl Parts {
         problems.extend(exited.into_iter().chain(unprotected));
         problems.extend(snapshot.judge_ports(&self.context.config.data_dir));
         problems.extend(self.names.problem());
+        problems.extend(self.context.runtime.firewall().problems().into_iter().map(|problem| Problem {
+            problem: format!("a firewall rule or route of Godwit's is missing: {problem}"),
+            remedy: Some("the site keeps trying to restore it; `godwit doctor` checks nft and iptables".to_owned()),
+        }));
         problems.extend(self.context.outdated_pods.lock().values().cloned());
         problems.extend(godwit_daemon_core::lan::problems(&self.context, state));
         let (twins, former_twins) = godwit_daemon_core::identity::twins(&self.context);

@@ -17,7 +17,7 @@ use godwit_config::Config;
 use godwit_config::storage::layout::{API_IDENTITY, ENGINE, HANDOFFS, IMAGES, ORIGINS, PROJECTS, UPLOADS};
 use godwit_config::storage::{damage, genesis};
 use godwit_containers::admission::Gate;
-use godwit_containers::config::Config as RuntimeConfig;
+use godwit_containers::config::{Config as RuntimeConfig, EngineKind};
 use godwit_containers::lazy::LazyRuntime;
 use godwit_containers::migration::warm::WarmStore;
 use godwit_containers::monitor::machine::ThisMachine;
@@ -50,6 +50,7 @@ use godwit_daemon_routing::names::NameService;
 use godwit_daemon_routing::overlay::Packets;
 use godwit_daemon_routing::port_owners::LedgerPortOwners;
 use godwit_daemon_routing::tenants::Tenants;
+use godwit_dataplane::firewall::{self, Firewall};
 use godwit_dataplane::tunnel::Tunnel;
 use godwit_ledger::author::Author;
 use godwit_ledger::genesis::VersionedGenesis;
@@ -210,7 +211,7 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
 
     // Build the features that keep state on the event loop.
     let (tasks, finished, advances) = start_tasks(&context, server)?;
-    let tenants = Tenants::start(range, context.ledger.clone(), context.unsettled())?;
+    let tenants = Tenants::start(context.runtime.firewall().clone(), context.ledger.clone(), context.unsettled())?;
     let publisher = Publisher::new(ledger.archive(), ledger.committed().clone());
     let (calls, published) = (Calls::new(), publisher.subscribe());
     let (remote, executions) =
@@ -576,13 +577,16 @@ async fn listen(config: &Config) -> anyhow::Result<(godwit_api::Listeners, Users
 /// Builds the container engine's configuration from the site's settings and the genesis.
 pub fn engine_config(config: &Config, genesis: &VersionedGenesis, tunnel: Tunnel) -> RuntimeConfig {
     let mesh = genesis.mesh();
+    let range = Range::of(&mesh, genesis.body.network.0, genesis.body.prefix);
+    let node = if let EngineKind::Kubernetes(settings) = &config.engine { Some(settings.address) } else { None };
     RuntimeConfig {
         state: config.data_dir.join(ENGINE),
         run: config.run_dir.clone(),
         criu: config.criu.clone(),
         mesh,
-        range: Range::of(&mesh, genesis.body.network.0, genesis.body.prefix),
+        range,
         tunnel,
+        firewall: Firewall::new(range).with_access(firewall::Access { routed: config.routed_networks.clone(), node }),
     }
 }
 

@@ -126,7 +126,7 @@ impl DockerRuntime {
         if let Err(cause) = runtime.remove_old_network().await {
             tracing::warn!(%cause, "cannot remove the Docker network of an earlier release");
         }
-        veth::open(runtime.config.range).await?;
+        veth::open(&runtime.config.firewall).await?;
         // Not awaited: Docker answers nothing about a container that is arriving.
         // Its inspections also shelter the containers of earlier releases.
         tokio::spawn(runtime.clone().connect_all());

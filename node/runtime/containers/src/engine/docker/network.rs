@@ -42,7 +42,7 @@ impl DockerRuntime {
             return Ok(());
         }
         let (directory, name_servers) =
-            (self.config.files_dir(deploy.container), resolver::set_up(self.config.range).await);
+            (self.config.files_dir(deploy.container), resolver::set_up(&self.config.firewall).await);
         make_dir(&directory).map_err(ErrorKind::io("create", &directory))?;
         // `resolv.conf` first: it is the only one that a container on Docker's network has.
         for (name, text) in etc::files(deploy, &name_servers, self.config.range.gateway()).into_iter().rev() {

@@ -20,6 +20,7 @@ pub fn engine(socket: &Path) -> DockerRuntime {
         mesh: MeshId([1; 32]),
         range: RANGE,
         tunnel: Tunnel::new().0,
+        firewall: godwit_dataplane::Firewall::new(RANGE),
     };
     let docker = Docker::connect_with_unix(&socket.to_string_lossy(), TRANSFER.as_secs(), API_DEFAULT_VERSION).unwrap();
     let (root, store_root, cgroups, runtime_seen, shelter, repairs, copies) = Default::default();

@@ -24,7 +24,6 @@ mod plan;
 mod port_filter;
 mod pull_policy;
 mod scheduling;
-mod source_nat;
 mod sub_paths;
 mod volumes;
 
@@ -36,7 +35,6 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use containerd::Containerd;
 use futures::stream::BoxStream;
-use godwit_dataplane::nft;
 use godwit_kube::Cluster;
 use godwit_options::PodOptions;
 use godwit_protocol::{Bytes, ContainerId, ImageId};
@@ -68,9 +66,8 @@ impl Kubernetes {
     /// # Errors
     /// [`ErrorKind::Program`] if the credentials cannot be read; as [`Runc::connect`].
     pub async fn connect(settings: KubernetesSettings, config: Config) -> Result<Self, ErrorKind> {
-        let (cluster, range) = (Cluster::open(&settings.kubeconfig, &settings.node).await?, config.range);
+        let cluster = Cluster::open(&settings.kubeconfig, &settings.node).await?;
         let store = Runc::open(config, "pods").await?;
-        nft::apply(&source_nat::rules(range, settings.address)).await?;
         let containerd = Containerd::find(settings.containerd.as_deref());
         let engine = Self {
             store,

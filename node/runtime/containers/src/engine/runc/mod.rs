@@ -102,7 +102,7 @@ impl Runc {
             .map_err(ErrorKind::io("create", &containers))?;
         let all = containers.clone();
         on_thread(move || tidy(&all)).await?;
-        veth::open(config.range).await?;
+        veth::open(&config.firewall).await?;
         Ok(Self { config, images, containers, records })
     }
 
@@ -124,7 +124,7 @@ impl Runc {
     /// All that a start takes but the container's processes.
     async fn ready(&self, found: &Container) -> Result<(), ErrorKind> {
         self.end(&found.id).await?;
-        let name_servers = resolver::set_up(self.config.range).await;
+        let name_servers = resolver::set_up(&self.config.firewall).await;
         let (engine, found) = (self.clone(), found.clone());
         on_thread(move || {
             let (directory, spec) = (engine.directory(&found.id), found.spec()?);
@@ -577,6 +577,7 @@ mod tests {
             mesh: MeshId([1; 32]),
             range: RANGE,
             tunnel: Tunnel::new().0,
+            firewall: godwit_dataplane::Firewall::new(RANGE),
         };
         let images = Images::open(root.join("images")).unwrap();
         Runc { config, images, containers: root.join("containers"), records: root.join("records") }

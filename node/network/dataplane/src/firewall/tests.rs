@@ -1,0 +1,1 @@
+//! Tests of the rules as a whole, in network namespaces of their own.
