@@ -8,6 +8,7 @@
 //! Non-goal: IPv6. The rules leave out IPv6 addresses.
 
 pub mod flows;
+pub mod released;
 mod rules;
 
 use std::collections::BTreeSet;
