@@ -66,7 +66,7 @@ const CORE: Layers = &[
     &["failover"],
     &["passages"],
     &["snapshot"],
-    &["access", "failures", "power", "warm"],
+    &["access", "failures", "port_conflicts", "power", "warm"],
     &["loop_core"],
     &["constraints", "handoff", "remote", "replica", "states", "images"],
     &["ports", "identity", "lan"],

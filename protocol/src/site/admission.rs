@@ -71,6 +71,17 @@ impl Site {
         &self.versions.admission
     }
 
+    /// Notes whether another container has a port here that an offered container or group wants. Precedes the offer's input.
+    pub fn set_port_conflict(&mut self, container: ContainerId, conflict: Option<Text<200>>) {
+        let (conflicts, known) = (&mut self.placement.port_conflicts, &self.containers);
+        conflicts.retain(|id, _| *id != container && known.contains_key(id));
+        conflicts.extend(conflict.map(|reason| (container, reason)));
+    }
+
+    pub(super) fn check_ports(&self, open: &Open) -> Result<(), Reason> {
+        self.placement.port_conflicts.get(&open.body.container).map_or(Ok(()), |why| Err(Reason::Failed(why.clone())))
+    }
+
     pub(super) fn check_admission(&self, open: &Open) -> Result<(), Reason> {
         self.check_hosting(open)?;
         self.group_members(&open.body.container).try_for_each(|member| self.admit_member(open, &member))

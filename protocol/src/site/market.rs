@@ -209,6 +209,7 @@ impl Site {
             Err(Reason::Failed(Text::clipped("an earlier handoff of the container is not settled here")))
         } else {
             self.check_admission(open)
+                .and_then(|()| self.check_ports(open))
                 .and_then(|()| self.judge(now, open))
                 .and_then(|()| self.check_single_return(open))
         };

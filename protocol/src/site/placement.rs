@@ -124,6 +124,8 @@ pub(super) struct PlacementState {
     pub(super) asleep: BTreeMap<ContainerId, (Epoch, Bytes)>,
     /// The last [`Observation::Barred`].
     pub(super) barred: BTreeMap<ContainerId, Text<200>>,
+    /// The offered containers that want a port which another has here, each with the reason to decline it.
+    pub(super) port_conflicts: BTreeMap<ContainerId, Text<200>>,
 }
 
 #[derive(Clone, Debug)]
@@ -152,6 +154,7 @@ impl Default for PlacementState {
             stopped: BTreeMap::new(),
             asleep: BTreeMap::new(),
             barred: BTreeMap::new(),
+            port_conflicts: BTreeMap::new(),
             stopping: false,
         }
     }

@@ -1,4 +1,4 @@
-//! The settings that outlast a container's revisions: protection, clients, constraints and the schedule of backups.
+//! The settings that outlast a container's revisions: protection, clients, constraints, the schedule of backups and its ports' home.
 //!
 //! Updates, recreations, rollbacks, restores and fleets all pass them on with [`LastingSettings::carry`]. After a removal they
 //! wait with the kept volumes, and [`VolumeList::pass_on`] gives them to the next container.
@@ -8,7 +8,7 @@
 
 use std::collections::BTreeMap;
 
-use godwit_options::BackupSchedule;
+use godwit_options::{BackupSchedule, PORT_HOME};
 use godwit_protocol::bounded::List;
 use godwit_protocol::{ClientId, Millis};
 use serde::{Deserialize, Serialize};
@@ -43,6 +43,8 @@ pub struct LastingSettings {
     pub clients: Vec<ClientId>,
     pub constraints: ConstraintsView,
     pub backup: Option<BackupSchedule>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub port_home: Option<String>,
     pub by_file: SetByFile,
 }
 
@@ -123,6 +125,7 @@ impl LastingSettings {
             clients: deploy.clients.to_vec(),
             constraints: deploy.constraints.clone(),
             backup: deploy.options.host.backup.clone(),
+            port_home: deploy.options.labels.get(PORT_HOME).cloned(),
             by_file: SetByFile::read(&deploy.options.labels),
         }
     }
@@ -142,6 +145,8 @@ impl LastingSettings {
         (next.on_site_loss, next.checkpoint_every_ms) = new.protection();
         (next.clients, next.constraints) = (List::first(new.clients), new.constraints);
         next.options.host.backup = new.backup;
+        next.options.labels.remove(PORT_HOME);
+        next.options.labels.extend(new.port_home.map(|site| (PORT_HOME.to_owned(), site)));
         new.by_file.write(next);
         let (new, name) = (Self::of(next), next.name.as_ref().map_or("the container", |name| name.as_str()));
         Notes { ended: self.ended(&new, name, source), kept: new.kept(&given, name) }
@@ -182,6 +187,7 @@ impl LastingSettings {
         let in_files = [&self.by_file.clients[..], &new.by_file.clients[..]].concat();
         new.clients.extend(self.clients.iter().filter(|client| !in_files.contains(&client.to_string())));
         new.constraints = new.constraints.or(self.constraints.clone());
+        new.port_home = new.port_home.or_else(|| self.port_home.clone());
         new
     }
 
@@ -360,6 +366,15 @@ mod tests {
         assert_eq!(after(&steps), ([true; 4], 0));
         steps.push((Source::File, file(&[NO_PROTECTION, NO_BACKUP])));
         assert_eq!(after(&steps), ([false, false, true, true], 2));
+    }
+
+    #[test]
+    fn the_home_of_ports_outlasts_files_and_rollbacks() {
+        let present = LastingSettings { port_home: Some("faro".to_owned()), ..LastingSettings::default() };
+        for (source, mut next) in [(Source::File, file(&[])), (Source::Past, file(&[PORT_HOME]))] {
+            present.carry(&mut next, source);
+            assert_eq!(next.options.labels[PORT_HOME], "faro");
+        }
     }
 
     #[test]

@@ -81,9 +81,11 @@ impl RevisionDraft {
                 None => deploy.options.files.push(file),
             }
         }
-        // `apply` compares the schedule of backups itself.
+        // `apply` compares the schedule of backups itself, and leaves the home of the ports as it is.
         let mut rescheduled = self.present.clone();
         rescheduled.options.host.backup.clone_from(&deploy.options.host.backup);
+        let home = deploy.options.labels.get_key_value(godwit_options::PORT_HOME);
+        rescheduled.options.labels.extend(home.map(|(label, site)| (label.clone(), site.clone())));
         if !is_whole && deploy != rescheduled {
             deploy.options.labels.remove(DIGEST);
         }

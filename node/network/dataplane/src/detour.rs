@@ -12,7 +12,7 @@ use super::bridge_ports::BridgePorts;
 use super::conntrack::{self, Flow};
 use super::firewall::{Firewall, Table, hook, mark};
 use super::interface::BRIDGE;
-use crate::{Error, Port, Protocol};
+use crate::{Error, Protocol};
 
 const SECTION: &str = "godwit-detours";
 
@@ -36,8 +36,8 @@ const BEGINNINGS: [(Protocol, &str); 2] =
 pub enum Detour {
     /// This site's containers reach a fleet's `chosen` members in place of the `absent` ones. Its `members` still reach each other.
     Fleet { members: Vec<Ipv4Addr>, absent: Vec<Ipv4Addr>, chosen: Vec<Ipv4Addr> },
-    /// Everyone reaches the container at `to` in place of the one at `from`, also through these ports of this site.
-    Substitute { from: Ipv4Addr, to: Ipv4Addr, ports: Vec<Port> },
+    /// Everyone reaches the container at `to` in place of the one at `from`.
+    Substitute { from: Ipv4Addr, to: Ipv4Addr },
 }
 
 /// The detours in the kernel.
@@ -96,14 +96,7 @@ impl Detour {
                         "iifname {BRIDGE} ip daddr {{ {absent} }} ip saddr != {{ {members} }} {begins} {mark} dnat to {to}\n"
                     );
                 }
-                Self::Substitute { from, to, ports } => {
-                    rules += &format!("ip daddr {from} {begins} {mark} dnat to {to}\n");
-                    for Port { site, container, .. } in ports.iter().filter(|port| port.protocol == protocol) {
-                        rules += &format!(
-                            "{begins} {protocol} dport {site} fib daddr type local dnat to {to}:{container}\n"
-                        );
-                    }
-                }
+                Self::Substitute { from, to } => rules += &format!("ip daddr {from} {begins} {mark} dnat to {to}\n"),
             }
         }
         rules

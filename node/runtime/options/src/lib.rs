@@ -44,7 +44,7 @@ pub use host::{DOCKER_SOCKET, DeviceRule, PROPAGATIONS};
 pub use host::{HostAccess, HostBind, HostDevice, HostFields, HostNamespace, SecurityLayer};
 pub use named_networks::NetworkAttachment;
 pub use named_networks::{DEFAULT_NETWORK, project_network};
-pub use network::{ALL_SITES, ENTRY_SITES_MAX, HOST_GATEWAY, port_key};
+pub use network::{ALL_SITES, ENTRY_SITES_MAX, HOST_GATEWAY, PORT_HOME, port_key};
 pub use network::{AnyPort, NetworkOptions};
 pub use on_drain::OnDrain;
 pub use pod_claims::{CLAIM_PREFIX, is_claim_volume};

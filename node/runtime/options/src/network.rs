@@ -14,6 +14,9 @@ pub const HOST_GATEWAY: &str = "host-gateway";
 /// The entry of [`NetworkOptions::entry_sites`] that stands for all of the operator's sites.
 pub const ALL_SITES: &str = "all";
 
+/// The label with the name of the site that keeps a container's ports, in place of the site that deployed it.
+pub const PORT_HOME: &str = "godwit.port-home";
+
 /// The most entry sites that a container names. The ledger stores their names.
 pub const ENTRY_SITES_MAX: usize = 16;
 
@@ -32,7 +35,7 @@ pub struct NetworkOptions {
     pub port_addresses: BTreeMap<String, BTreeSet<IpAddr>>,
     /// Ports for which the first site chooses a free host port. The container keeps that at every site.
     pub any_ports: Vec<AnyPort>,
-    /// The names of its operator's sites, or `all`. Its ports without an address answer there, in place of the site that runs it.
+    /// The names of its operator's sites, or `all`. Its ports without an address answer there, and at no other site.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub entry_sites: Vec<String>,
     /// Further entries of `/etc/hosts`: `NAME=ADDRESS` or `NAME=host-gateway`.
@@ -107,12 +110,6 @@ impl NetworkOptions {
     pub fn bound_addresses(&self) -> BTreeSet<IpAddr> {
         let chosen = self.any_ports.iter().filter_map(|port| port.address);
         self.port_addresses.values().flatten().copied().chain(chosen).collect()
-    }
-
-    /// A note for whoever deploys a port with an IPv6 address.
-    pub fn ipv6_note(&self) -> Option<&'static str> {
-        (self.bound_addresses().iter().any(IpAddr::is_ipv6))
-            .then_some("a port answers at an IPv6 address only with Docker, and outside a shared network")
     }
 
     /// Each further name in `/etc/hosts`, with its address.

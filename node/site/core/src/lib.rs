@@ -34,6 +34,7 @@ pub mod loop_core;
 pub mod mesh_clock;
 pub mod metrics;
 pub mod passages;
+pub mod port_conflicts;
 pub mod ports;
 pub mod power;
 pub mod problem;

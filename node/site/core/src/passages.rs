@@ -10,6 +10,7 @@ use godwit_protocol::{ContainerId, SiteId};
 
 use crate::handoff::terms;
 use crate::loop_core::LoopCore;
+use crate::port_conflicts;
 use crate::snapshot::{Snapshot, Snapshots};
 
 fn view(passage: &Passage, source: &str, target: &str) -> PassageView {
@@ -23,9 +24,10 @@ fn view(passage: &Passage, source: &str, target: &str) -> PassageView {
 
 /// How a local container's processes can get to each site that runs containers, sorted by name.
 pub fn of_container(core: &LoopCore, container: &ContainerId) -> Vec<SitePassage> {
-    let (state, me) = (core.ledger.state(), core.context.me);
+    let (state, me, table) = (core.ledger.state(), core.context.me, core.states.table());
     let to = |site: SiteId| {
         let (name, refusal) = (core.history.site(&site), refusal_at(core, container, site));
+        let refusal = refusal.or_else(|| port_conflicts::against_arrival(state, &table, container, &site));
         let PassageView { verdict, cause } =
             match (state.exclusion(container, &site), core.site.passage(container, &site)) {
                 _ if site == me => PassageView { verdict: PassageVerdict::Here, cause: None },

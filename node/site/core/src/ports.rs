@@ -1,4 +1,8 @@
-//! Records a container's published ports and entry sites in the ledger, and refuses the conflicts that the ledger shows.
+//! Records a container's published ports in the ledger, with the sites at which they answer wherever it runs: its entry sites, or
+//! else its ports' home.
+//!
+//! The home is the site that registered the container, unless [`PortHome`] names another. A fleet's member has none, because the
+//! fleet's ports serve its clients.
 
 use std::net::IpAddr;
 
@@ -6,8 +10,7 @@ use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::view::Deploy;
 use godwit_containers::Port;
 use godwit_ledger::state::State;
-use godwit_options::{ALL_SITES, ENTRY_SITES_MAX, NetworkOptions};
-use godwit_protocol::application::Naming;
+use godwit_options::{ALL_SITES, ENTRY_SITES_MAX, NetworkOptions, PORT_HOME};
 use godwit_protocol::attributes::{Attributes, Tag};
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::constraints::Constraints;
@@ -17,7 +20,6 @@ use godwit_protocol::record::membership::{Member, Role};
 use godwit_protocol::{ContainerId, SiteId};
 use serde::{Deserialize, Serialize};
 
-use super::context::SiteContext;
 use super::spec::engine_port;
 
 /// A container's published ports, and the sites at which they answer.
@@ -33,6 +35,28 @@ pub struct PublishedPorts {
 impl Tag for PublishedPorts {
     const TAG: u16 = 55;
     const CRITICAL: bool = false;
+}
+
+/// The name of the site that keeps a container's ports, in place of the site that registered it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PortHome(pub Text<63>);
+
+// Asserted by the site that registers the container; then its home or a commanding site of its operator.
+// Checked by the named site: the container has its operator, and the ports are allowed.
+impl Tag for PortHome {
+    const TAG: u16 = 221;
+    const CRITICAL: bool = false;
+}
+
+impl PortHome {
+    pub fn wanted_by(deploy: &Deploy) -> Option<Self> {
+        deploy.options.labels.get(PORT_HOME).map(|name| Self(Text::clipped(name)))
+    }
+
+    /// The site of this name, if it may keep the ports of a container with this home.
+    fn site<'a>(&self, state: &'a State, home: &Home) -> Option<&'a Member> {
+        state.members().find(|member| member.name == self.0 && may_be_entry(state, home, member))
+    }
 }
 
 /// A port, with the first of the addresses that it is limited to.
@@ -66,6 +90,16 @@ impl PublishedPorts {
         !self.entry_sites.is_empty() && port.addresses.is_empty()
     }
 
+    /// Whether a port answers at the ports' home too. A container with any other port that is no entry port cannot move.
+    pub fn stays(&self, port: &PublishedPort) -> bool {
+        !self.is_entry(port) && port.addresses.iter().all(IpAddr::is_loopback) && port.port.site != godwit_dns::PORT
+    }
+
+    /// The one of these ports that has the same port of the site.
+    pub fn at(&self, port: &Port) -> Option<&PublishedPort> {
+        self.ports.iter().find(|its| its.port.is_at(port))
+    }
+
     /// The test of whether a member is an entry site of a container with these attributes. For a fleet of every site, `all` are
     /// the sites that run it.
     pub fn entry_test<'a>(&'a self, state: &'a State, attributes: &Attributes) -> impl Fn(&Member) -> bool + use<'a> {
@@ -86,6 +120,20 @@ pub(super) fn entry_holder(state: &State, container: &ContainerId) -> ContainerI
     state.fleet_of(container).map_or(*container, |fleet| fleet.id.port_holder())
 }
 
+/// The home of the ports of a container with these attributes. None for a fleet's member, and once that site has left the mesh.
+pub fn home_site<'a>(state: &'a State, attributes: &Attributes) -> Option<&'a Member> {
+    let home = attributes.get::<Home>().filter(|_| !attributes.has::<FleetSlot>())?;
+    match attributes.get::<PortHome>() {
+        Some(named) => named.site(state, &home),
+        None => state.member(&home.site).filter(|member| member.role != Role::Observer),
+    }
+}
+
+/// Whether the home of a container's ports has left the mesh. The site that has the container then inherits them.
+pub fn is_orphaned(state: &State, attributes: &Attributes) -> bool {
+    !attributes.has::<FleetSlot>() && home_site(state, attributes).is_none()
+}
+
 fn may_be_entry(state: &State, home: &Home, member: &Member) -> bool {
     let has_operator = |operator| {
         // Sites accept a new operator key one by one. The entry site itself verifies the succession.
@@ -100,115 +148,48 @@ fn may_be_entry(state: &State, home: &Home, member: &Member) -> bool {
         && (member.site == home.site || state.operator_of(&member.site).is_some_and(has_operator))
 }
 
-/// Sets or removes the attribute of a new or revised container. One without a home gets none.
-pub fn attach(context: &SiteContext, attributes: Attributes, deploy: &Deploy) -> Result<Attributes, ApiProblem> {
-    let (wanted, attributes) = (PublishedPorts::wanted_by(deploy), attributes.without::<PublishedPorts>());
-    if wanted.ports.is_empty() || !attributes.has::<Home>() {
-        return Ok(attributes);
+/// Sets or removes the attributes of a new or revised container. One without a home gets none.
+pub fn attach(state: &State, attributes: Attributes, deploy: &Deploy) -> Result<Attributes, ApiProblem> {
+    let (wanted, present) = (PublishedPorts::wanted_by(deploy), attributes.get::<PortHome>());
+    let attributes = attributes.without::<PublishedPorts>().without::<PortHome>();
+    let Some(home) = attributes.get::<Home>().filter(|_| !wanted.ports.is_empty()) else { return Ok(attributes) };
+    // A backup may name a site that this mesh lacks. The ports then stay at the site that restores it.
+    let named = PortHome::wanted_by(deploy)
+        .filter(|named| present.as_ref() == Some(named) || named.site(state, &home).is_some());
+    if named.is_some() && attributes.has::<FleetSlot>() {
+        return Err(ApiProblem::new(Kind::Invalid, "a fleet's ports have no home").remedy("use `--publish-at`"));
     }
-    let state = context.ledger.borrow().clone();
-    // `apply` checks a fleet while the containers that it replaces still run.
-    check_entries(&state, &attributes, deploy, attributes.has::<FleetSlot>())?;
-    match attributes.clone().try_with(&wanted) {
+    let recorded =
+        attributes.clone().try_with(&wanted).and_then(|all| named.iter().try_fold(all, Attributes::try_with));
+    match recorded {
         Ok(attributes) => Ok(attributes),
-        // The owner reports the ports of a container without the attribute.
-        Err(_) if wanted.entry_sites.is_empty() => Ok(attributes),
+        // The owner reports the ports of a container without the attribute, and a site that it leaves forwards them.
+        Err(_) if wanted.entry_sites.is_empty() && named.is_none() => Ok(attributes),
         Err(_) => Err(ApiProblem::new(Kind::Invalid, "the container's ports, names and constraints exceed its record")
             .remedy("publish fewer ports, or name fewer entry sites")),
     }
 }
 
-/// Checks the entry ports of a deployment at this site. Its sender answers for conflicts within its project.
-pub fn check(context: &SiteContext, deploy: &Deploy) -> Result<(), ApiProblem> {
-    let state = context.ledger.borrow().clone();
-    check_entries(&state, &Attributes::default().with(&context.home(deploy.tenant.clone())), deploy, true)
+/// Refuses a revision that names a new home which cannot keep the container's ports.
+pub fn check_home(state: &State, home: Option<&Home>, present: &Deploy, new: &Deploy) -> Result<(), ApiProblem> {
+    let before = PortHome::wanted_by(present);
+    let Some(named) = PortHome::wanted_by(new).filter(|named| before.as_ref() != Some(named)) else { return Ok(()) };
+    let wanted = PublishedPorts::wanted_by(new);
+    if !wanted.ports.iter().any(|port| wanted.stays(port)) && new.options.network.any_ports.is_empty() {
+        return Err(ApiProblem::new(Kind::Invalid, "the container has no port that answers at a home")
+            .remedy("publish one with `-p`; `--publish-at` changes the sites of entry ports"));
+    }
+    home.and_then(|home| named.site(state, home)).map(drop).ok_or_else(|| unknown_site(named.0.as_str()))
 }
 
-fn check_entries(
-    state: &State,
-    attributes: &Attributes,
-    deploy: &Deploy,
-    skips_project: bool,
-) -> Result<(), ApiProblem> {
-    let wanted = PublishedPorts::wanted_by(deploy);
-    let Some(home) = &attributes.get::<Home>().filter(|_| !wanted.entry_sites.is_empty()) else { return Ok(()) };
-    let (enters_at, fleet) =
-        (wanted.entry_test(state, attributes), attributes.get().map(|its: FleetSlot| its.fleet.port_holder()));
-    let is_kin = |id: &ContainerId| State::name_scope(state.home(id).as_ref()) == State::name_scope(Some(home));
-    let mut namesakes = state.containers().filter(|(_, known)| deploy.name.as_ref() == Some(&known.register.name));
-    let itself = namesakes.find(|(id, _)| is_kin(id)).map(|(id, _)| id);
-    // A later rival, or an entry site that has left the mesh, does not block an update of something else.
-    if itself.and_then(|id| PublishedPorts::of(state, id)).as_ref() == Some(&wanted) {
-        return Ok(());
-    }
-    let sites: Vec<&Member> = state.members().filter(|member| enters_at(member)).collect();
-    let known_names: Vec<_> = sites.iter().map(|site| site.name.clone()).chain([Text::clipped(ALL_SITES)]).collect();
-    for (id, other) in state.containers() {
-        let Some(theirs) = PublishedPorts::of(state, id) else { continue };
-        let Some(their_home) = state.home(id) else { continue };
-        let is_kin = is_kin(id);
-        let project = || state.container_attributes(id).get::<Naming>().and_then(|naming| naming.project);
-        let is_own = Some(id) == itself || fleet == Some(entry_holder(state, id));
-        if is_own || is_kin && skips_project && deploy.project.is_some() && project() == deploy.project {
-            continue;
-        }
-        let enters_at = theirs.entry_test(state, state.container_attributes(id));
-        let is_wanted =
-            |its: &&PublishedPort| wanted.ports.iter().any(|it| wanted.is_entry(it) && it.port.is_at(&its.port));
-        for port in theirs.ports.iter().filter(is_wanted) {
-            let has_it = |site: &&&Member| {
-                if theirs.is_entry(port) {
-                    // A tenant's mere wish must not keep the operator from a port.
-                    let counts =
-                        their_home.realm() == home.realm() && (their_home.tenant.is_none() || home.tenant.is_some());
-                    counts && enters_at(site)
-                } else {
-                    // The ledger does not check another operator's claim. The entry site reports a port that is really taken.
-                    let operator = |home: &Home| home.mandate.as_ref().map(|mandate| mandate.author);
-                    site.site == other.owner && operator(&their_home) == operator(home)
-                }
-            };
-            if let Some(site) = sites.iter().find(has_it) {
-                let holder = if is_kin { other.register.name.as_str() } else { "another container" };
-                let error = format!("{holder} has the port {} at {}", port.port.key(), site.name);
-                return Err(
-                    ApiProblem::new(Kind::Conflict, error).remedy("choose another host port, or other entry sites")
-                );
-            }
-        }
-    }
-    match wanted.entry_sites.iter().find(|name| !known_names.contains(name)) {
-        Some(name) => Err(ApiProblem::new(Kind::Invalid, format!("the container's operator has no site `{name}`"))
-            .remedy("`godwit sites` shows names and operators; an observer cannot be an entry site")),
-        None => Ok(()),
-    }
+pub(crate) fn unknown_site(name: &str) -> ApiProblem {
+    ApiProblem::new(Kind::Invalid, format!("the container's operator has no site `{name}`"))
+        .remedy("`godwit sites` shows names and operators; an observer has no ports")
 }
 
-#[cfg(test)]
-mod tests {
-    use godwit_ledger::testing::{Mesh, key, register, site};
-    use godwit_protocol::operator::Mandate;
-    use godwit_protocol::{Bytes, Message, MilliCpu, Millis, Signed};
-
-    use super::*;
-
-    #[test]
-    fn a_port_that_another_operators_container_claims_does_not_block_an_entry_port() {
-        for (operator, is_refused) in [(20, true), (21, false)] {
-            let mut mesh = Mesh::new();
-            let [own, other] = [20, operator].map(|n| {
-                let mandate = Signed::sign(&mesh.state.mesh(), &key(n), Mandate { site: site(0), commands: true });
-                let home = Home { site: site(0), mandate: Some(mandate.unwrap().into_signed()), tenant: None };
-                Attributes::default().with(&home)
-            });
-            let mut deploy = Deploy::new(Text::clipped("image"), MilliCpu(0), Bytes(0), Millis(100));
-            deploy.ports = serde_json::from_str(r#"[{ "host": 9000, "container": 80 }]"#).unwrap();
-            mesh.say(
-                0,
-                Message::Register(register(1)).with_attributes(other.with(&PublishedPorts::wanted_by(&deploy))),
-            );
-            deploy.options.network.entry_sites = vec!["site-0".to_owned()];
-            assert_eq!(check_entries(&mesh.state, &own, &deploy, false).is_err(), is_refused);
-        }
-    }
+/// Whether attributes record the ports of a deployment, and their sites.
+pub fn are_recorded(attributes: &Attributes, deploy: &Deploy) -> bool {
+    deploy.ports.is_empty()
+        || (attributes.get(), attributes.get())
+            == (Some(PublishedPorts::wanted_by(deploy)), PortHome::wanted_by(deploy))
 }

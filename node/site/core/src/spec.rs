@@ -20,7 +20,7 @@ pub const LIVE_FIELDS: &[&str] = &[
     "image", "cpu_m", "memory_bytes", "reservation", "mode", "max_delay_ms", "max_downtime_ms", "max_dependency_ms",
     "profile", "aliases", "options.restart", "options.volume_prefix", "entry_sites", "compose", "on_drain", "backup",
     "networks", "hooks", "may_restart", "device_share", "schedule", "on_site_loss", "checkpoint_every_ms",
-    "sleep_after_ms", "run_timeout_ms",
+    "sleep_after_ms", "run_timeout_ms", "port_home",
 ];
 
 /// The values that a site chooses for a new container.

@@ -111,10 +111,10 @@ pub struct DeployArgs {
     /// Sleep after this long without a packet for it, such as 10m, or `never`; a packet wakes it
     #[arg(long, value_name = "DURATION", value_parser = godwit_project::terminal::input::sleep_after)]
     sleep_after: Option<godwit_options::SleepAfter>,
-    /// Publish a port or range at the site that runs it, such as 8080:80, 127.0.0.1:53:53/udp, or :80 for any free host port
+    /// Publish a port or range at its first site and wherever it runs, such as 8080:80, 127.0.0.1:53:53/udp, or :80 for any free host port
     #[arg(long = "publish", short = 'p', value_name = "PORT", value_parser = PortMapping::parse)]
     pub ports: Vec<PortMapping>,
-    /// Publish its ports at these sites of its operator, or at `all`, wherever it runs
+    /// Publish its ports only at these sites of its operator, or at `all`, wherever it runs
     #[arg(long, value_name = "SITES", value_delimiter = ',')]
     pub publish_at: Vec<String>,
     /// Add a volume (PATH), one that outlives the container (NAME:PATH), or a copy of a path in this directory (./DIR:PATH); `:ro` makes it read-only. Any other host path pins the container, except a small file with `:ro` and --copy-paths
@@ -293,9 +293,6 @@ pub async fn deploy(api: &ApiClient, args: DeployArgs, out: Out) -> Result<(), C
     }
     if let Some(address) = container.lan_address {
         out.remark(&format!("note: all of its ports answer at {address} on the LAN"));
-    }
-    if let Some(note) = deploy.options.network.ipv6_note() {
-        out.remark(&format!("note: {note}"));
     }
     if let Some(note) = deploy.options.capability_note() {
         out.remark(&format!("note: {note}"));

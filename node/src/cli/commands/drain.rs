@@ -92,7 +92,20 @@ pub async fn drain(api: &ApiClient, args: &DrainArgs, out: Out) -> Result<(), Cl
         return Ok(());
     }
     let api = &api.retrying();
+    if let Some(ports) = kept_ports(api, site).await {
+        out.remark(&format!(
+            "note: the site stays the home of these ports, which do not answer there while it is off: {ports}; \
+             `godwit update NAME --port-home SITE` gives them another"
+        ));
+    }
     earlier.check(api, site_id(api, site).await?).await
+}
+
+/// The ports that stay at a drained site. They are only a note, so a failure to list them is none of the drain.
+async fn kept_ports(api: &ApiClient, site: Option<&str>) -> Option<String> {
+    let (id, sites) = (site_id(api, site).await.ok()??, api.get::<Vec<SiteView>>(&["v1", "sites"], &[]).await.ok()?);
+    let containers: Vec<ContainerView> = api.get(&["v1", "containers"], &[]).await.ok()?;
+    godwit_project::deployment::ports::kept_at(&sites.iter().find(|view| view.site == id)?.name, &containers)
 }
 
 async fn drain_until_empty(api: &ApiClient, args: &DrainArgs, out: Out) -> Result<(), CliError> {

@@ -20,9 +20,12 @@ pub struct PortView {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schema(value_type = Vec<String>)]
     pub addresses: Vec<IpAddr>,
-    /// The names of its entry sites, or `all`; absent if it is published at the site that runs the container.
+    /// The names of its entry sites, or `all`; absent if it answers at its home and at the site that runs the container.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub entry_sites: Vec<String>,
+    /// The name of the site at which it answers wherever the container runs; absent for an entry port.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub home: Option<String>,
     /// The names of the sites at which it answers now; none while the container does not run.
     pub answers_at: Vec<String>,
     /// The sites that should have it open, and do not.

@@ -20,7 +20,7 @@ export function PortInputs({ ports, entrySites }: { ports: TextInputProps; entry
       <TextInput
         label="Publish at"
         description="Names of your sites, or all."
-        placeholder="Where it runs"
+        placeholder="Its first site, and where it runs"
         autoCapitalize="none"
         {...entrySites}
       />

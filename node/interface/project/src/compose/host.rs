@@ -74,9 +74,8 @@ pub(super) fn read_network(network: &mut Keys<'_>) -> Option<Ipv4Addr> {
     network.parse("ipv4_address", str::parse)
 }
 
-/// Notes the services that other sites would decline, or that a move would part from a client on the host's network.
+/// Notes the services that other sites would decline.
 pub(super) fn note_limits_to_moves(services: &[Service], findings: &Findings) {
-    let client = services.iter().find(|it| it.deploy.options.host.shares(HostNamespace::Network));
     for Service { name, deploy, .. } in services.iter().filter(|it| it.deploy.constraints.pin != Some(true)) {
         if let Some(note) = deploy.options.capability_note() {
             findings.note(format!("services.{name}.cap_add: {note}"));
@@ -85,13 +84,6 @@ pub(super) fn note_limits_to_moves(services: &[Service], findings: &Findings) {
             findings.note(format!(
                 "services.{name}.ports: only its home may publish port 53, so {name} cannot move; \
                  `x-godwit.lan_address` serves that port at any site of a LAN"
-            ));
-        }
-        if let Some(client) = client.filter(|_| !deploy.ports.is_empty() && deploy.options.pin_reasons().is_empty()) {
-            findings.note(format!(
-                "services.{name}.ports: after a move, {} on the host's network does not find these at localhost; if it \
-                 needs them, keep {name} at its site with `x-godwit.sites`",
-                client.name
             ));
         }
     }

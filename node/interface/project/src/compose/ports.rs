@@ -1,7 +1,6 @@
 //! Reads a service's published ports.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
 
 use godwit_api::view::Port;
 use godwit_options::ALL_SITES;
@@ -29,16 +28,6 @@ pub(super) fn read(service: &mut Service, keys: &mut Keys<'_>) {
     for port in &options.network.any_ports {
         let (port, name) = (port.container, service.container_name());
         keys.note("ports", &format!("{port} gets a free host port, which `godwit inspect {name}` shows"));
-    }
-    if let Some(note) = options.network.ipv6_note() {
-        keys.note("ports", note);
-    }
-    if options.network.bound_addresses().iter().any(IpAddr::is_loopback) {
-        keys.findings.note(
-            "a port on a loopback address answers only at the site that runs its service; if a program of this host \
-             needs it, pin the service"
-                .to_owned(),
-        );
     }
 }
 

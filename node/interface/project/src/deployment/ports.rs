@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::ops::RangeInclusive;
 
-use godwit_api::view::{Deploy, MAX_PORTS, Port, PortView, Transport};
+use godwit_api::view::{ContainerView, Deploy, MAX_PORTS, Port, PortView, Transport};
 use godwit_options::AnyPort;
 use godwit_protocol::bounded::List;
 
@@ -108,6 +108,27 @@ pub fn summary(ports: &[PortView]) -> Option<String> {
     };
     let groups: Vec<_> = ports.chunk_by(|one, next| one.answers_at == next.answers_at).map(group).collect();
     (!groups.is_empty()).then(|| groups.join(" "))
+}
+
+/// The ports whose home a site is, of containers that run elsewhere, such as `8080/tcp of web (at faro)`.
+pub fn kept_at(site: &str, containers: &[ContainerView]) -> Option<String> {
+    let kept = |one: &ContainerView| {
+        let keys: Vec<_> =
+            one.ports.iter().filter(|port| port.home.as_deref() == Some(site)).map(PortView::key).collect();
+        (!keys.is_empty()).then(|| format!("{} of {} (at {})", keys.join(" and "), one.name, one.owner_name))
+    };
+    let all: Vec<_> = containers.iter().filter(|one| one.owner_name != site).filter_map(kept).collect();
+    (!all.is_empty()).then(|| all.join(", ").replace(char::is_control, " "))
+}
+
+/// The warning that a site which leaves the mesh is the home of ports.
+pub fn passing_on(site: &str, containers: &[ContainerView]) -> Option<String> {
+    kept_at(site, containers).map(|ports| {
+        format!(
+            "these ports stop answering at {site}, and pass to the sites that run their containers: {ports}; send their clients \
+             there, or choose a site with `godwit update NAME --port-home SITE`"
+        )
+    })
 }
 
 /// A line for each site and reason that keep ports of a container closed.

@@ -1,7 +1,7 @@
 //! Checks a plan as a whole. A site checks each deployment alone, and cannot know which containers will be gone by then.
 
 use godwit_api::view::{ContainerView, Deploy, Port, StatusView, TenantView};
-use godwit_options::RunOptions;
+use godwit_options::{PORT_HOME, RunOptions};
 
 use super::plan::{Deployed, Plan, Step};
 use super::{Action, of_service};
@@ -46,6 +46,12 @@ impl Deployed {
             options.named_volumes.keys().find(|name| !may_share && wanted.options.named_volumes.contains_key(*name));
         let is_there =
             wanted.site.as_ref().map_or(view.local, |site| [&view.owner_name, &view.owner.to_string()].contains(&site));
+        let (home, wanted_home) = (self.port_home(), wanted.options.labels.get(PORT_HOME));
+        // A deployment without a site is for the command's own, which may be the home.
+        let is_home =
+            home.is_some_and(|home| wanted.site.as_ref().map_or(*home != view.owner_name, |site| site == home));
+        let shares_site =
+            is_there || is_home || wanted_home.is_some_and(|it| Some(it) == home || *it == view.owner_name);
         let is_wanted =
             |its: &&Port| wanted.ports.iter().any(|port| (port.host, port.protocol) == (its.host, its.protocol));
         let (ours, theirs) = (&options.network.entry_sites, &wanted.options.network.entry_sites);
@@ -53,7 +59,7 @@ impl Deployed {
             [true, true] => {
                 ours.iter().any(|site| theirs.contains(site)) || ours.iter().chain(theirs).any(|site| site == "all")
             }
-            [false, false] => is_there && view.exit_code.is_none(),
+            [false, false] => shares_site,
             // The sites check these.
             _ => false,
         };

@@ -4,6 +4,7 @@
 
 use godwit_api::lasting::{LastingSettings, SetByFile, Source};
 use godwit_api::view::{ContainerView, Deploy, Predecessor, Update, VolumeList};
+use godwit_options::PORT_HOME;
 use godwit_protocol::ClientId;
 use godwit_protocol::bounded::List;
 use godwit_protocol::volume::is_read_only_copy;
@@ -72,8 +73,8 @@ impl Step<'_> {
         for view in present.iter().filter(|one| one.name == name || one.fleet.as_ref() == Some(&name)) {
             let Ok(spec) = spec_of(api, view).await else { continue };
             let mut lasting = Deployed { view: view.clone(), spec }.lasting();
-            // Both concern a single container at its site.
-            (lasting.clients, lasting.constraints.pin) = Default::default();
+            // These concern a single container at its site.
+            (lasting.clients, lasting.constraints.pin, lasting.port_home) = Default::default();
             if !view.clients.is_empty() {
                 eprintln!("note: {} loses its clients; `godwit update --client` binds them again", view.name);
             }
@@ -92,6 +93,17 @@ impl Deployed {
         Predecessor::new(self.view.name.clone(), volumes, self.lasting())
     }
 
+    /// The name of its ports' home.
+    pub(super) fn port_home(&self) -> Option<&String> {
+        self.view.ports.iter().find_map(|port| port.home.as_ref())
+    }
+
+    /// Leaves its ports at their home for a successor, which is deployed where the container runs.
+    pub(super) fn pass_port_home(&self, successor: &mut Deploy) {
+        let home = self.port_home().filter(|home| **home != self.view.owner_name);
+        successor.options.labels.extend(home.map(|home| (PORT_HOME.to_owned(), home.clone())));
+    }
+
     pub(super) fn lasting(&self) -> LastingSettings {
         let Self { view, spec } = self;
         LastingSettings {
@@ -100,6 +112,7 @@ impl Deployed {
             clients: view.clients.clone(),
             constraints: view.confinement.as_ref().map(|its| its.constraints.clone()).unwrap_or_default(),
             backup: spec.options.host.backup.clone(),
+            port_home: spec.options.labels.get(PORT_HOME).cloned(),
             by_file: SetByFile::read(&spec.options.labels),
         }
     }

@@ -438,6 +438,7 @@ impl Step<'_> {
         if let Some((old, reason)) = self.old.as_ref().zip(reason_to_recreate) {
             eprintln!("note: {} needs a new container: {reason}", old.view.name);
             volumes::follow_owner(api, &mut self.wanted, &old.view).await?;
+            old.pass_port_home(&mut self.wanted);
             self.recreation_notes.iter().for_each(|note| eprintln!("note: {note}"));
         }
         volumes::follow_volumes(api, &mut self.wanted, is_own, out).await

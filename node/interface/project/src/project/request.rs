@@ -2,7 +2,7 @@
 //!
 //! Invariant: an upgrade of Godwit or of the rules alone recreates no container.
 
-use godwit_api::lasting::{DIGEST, IMAGE, NO_BACKUP, NO_PROTECTION, Source};
+use godwit_api::lasting::{DIGEST, IMAGE, LastingSettings, NO_BACKUP, NO_PROTECTION, Source};
 use godwit_api::view::{ConstraintsView, Deploy, ReservationView, SpecView};
 use godwit_options::{NEVER_PULL, dependencies};
 use godwit_protocol::bounded::{List, Text};
@@ -76,7 +76,11 @@ pub(super) async fn complete(
 /// The deployment that brings a removed container back. Its aliases, and the files that could not be saved, are the successor's,
 /// so it gets no digest. None if the successor lacks one of those files.
 pub(super) fn former(old: Deployed, successor: &Deploy) -> Option<Deploy> {
-    let (lasting, Deployed { view, spec }) = (old.lasting(), old);
+    let lasting = LastingSettings {
+        port_home: old.port_home().filter(|it| **it != old.view.owner_name).cloned(),
+        ..old.lasting()
+    };
+    let Deployed { view, spec } = old;
     let mut options = spec.options;
     options.labels.remove(DIGEST);
     options.network.former_address = successor.options.network.former_address;

@@ -67,7 +67,9 @@ impl Step<'_> {
     fn gains(&self) -> Deploy {
         let present = self.old.as_ref().map_or(&[][..], |old| &old.spec.ports);
         let ports = self.wanted.ports.iter().filter(|port| !present.contains(port)).copied();
-        Deploy { site: self.site(), ports: List::first(ports), ..self.wanted.clone() }
+        let mut gains = Deploy { site: self.site(), ports: List::first(ports), ..self.wanted.clone() };
+        self.old.iter().for_each(|old| old.pass_port_home(&mut gains));
+        gains
     }
 
     /// The end of a trial stops the process. So a job gets all the time there is, and a short `--timeout` does not count.

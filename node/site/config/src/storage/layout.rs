@@ -200,5 +200,8 @@ pub const PENDING: &str = "pending.json";
 /// Markers of containers that were started without a quorum, and that none has confirmed as this site's since.
 pub const STARTED_ALONE: &str = "started-alone";
 
+/// Markers of the containers whose ports this site keeps, because it had them when their ports' home left the mesh.
+pub const INHERITED_PORTS: &str = "inherited-ports";
+
 /// The recovery in which the site takes part.
 pub const PLEDGE: &str = "pledge.json";

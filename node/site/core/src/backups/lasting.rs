@@ -6,11 +6,12 @@ use godwit_api::lasting::{LastingSettings, SetByFile, Source};
 use godwit_api::view::{BackupView, Deploy, OnSiteLoss};
 use godwit_containers::traits::LifecycleOps;
 use godwit_ledger::state::State;
-use godwit_options::BackupSchedule;
+use godwit_options::{BackupSchedule, PORT_HOME};
 use godwit_protocol::ContainerId;
 use godwit_protocol::protection::Protection;
 
 use super::Backups;
+use crate::ports::{PublishedPorts, home_site};
 
 /// The part of a restored container's settings that is not in its deployment.
 #[derive(Default)]
@@ -29,6 +30,7 @@ pub fn of_container(state: &State, id: &ContainerId, labels: &BTreeMap<String, S
         clients: state.container(id).map(|known| known.register.clients.to_vec()).unwrap_or_default(),
         constraints: (&state.constraints(id).unwrap_or_default()).into(),
         backup: BackupSchedule::of(state.container_attributes(id)),
+        port_home: labels.get(PORT_HOME).cloned(),
         by_file: SetByFile::read(labels),
     }
 }
@@ -67,8 +69,12 @@ impl Backups {
             // Only the owner has the labels, and its plan is the one that is carried out.
             let labels = self.context.runtime.inspect(id).await.map(|spec| spec.deploy.options.labels);
             let present = of_container(state, &id, &labels.unwrap_or_default());
-            notes =
-                LastingSettings { backup: self.schedule_of(state, &id), ..present }.carry(deploy, Source::Past).kept;
+            // The successor is registered where the container runs, which need not be the home of its ports.
+            let (attributes, owner) = (state.container_attributes(&id), state.container(&id).map(|known| known.owner));
+            let home =
+                home_site(state, attributes).filter(|it| attributes.has::<PublishedPorts>() && Some(it.site) != owner);
+            let (backup, port_home) = (self.schedule_of(state, &id), home.map(|home| home.name.to_string()));
+            notes = LastingSettings { backup, port_home, ..present }.carry(deploy, Source::Past).kept;
         } else {
             self.adopt_store(deploy, backup);
             if recorded.is_none() {

@@ -8,7 +8,7 @@ use godwit_protocol::{ContainerId, SiteId};
 use serde::{Deserialize, Serialize};
 
 use super::{StateTable, States};
-use crate::ports::PublishedPort;
+use crate::ports::{PublishedPort, PublishedPorts};
 
 /// The most ports in a report.
 const PORTS_MAX: usize = 4096;
@@ -16,17 +16,24 @@ const PORTS_MAX: usize = 4096;
 /// The size limit of a report's ports, in bytes. One takes under 128.
 pub(super) const PORT_REPORT_MAX: usize = PORTS_MAX * 128;
 
-/// A site's entry ports and forwards, and the ordinary ports that the ledger does not imply, sorted by container.
+/// The ports of a site, sorted by container. A site of 0.4.0 leaves out the open ports of its own containers.
 pub(super) type PortReport = List<PortStatus, PORTS_MAX>;
 
 /// A port at the reporting site.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PortStatus {
     pub container: ContainerId,
-    /// A forward has 0 as its port in the container.
+    /// A port that the site only forwards, because the container was there, has 0 as its port in the container.
     pub port: PublishedPort,
     /// The reason why it is closed; none if it is open.
     pub refusal: Option<PortRefusal>,
+}
+
+impl PortStatus {
+    /// Whether the port is open, and more than a former site's forward.
+    pub const fn is_kept(&self) -> bool {
+        self.refusal.is_none() && self.port.port.container != 0
+    }
 }
 
 impl States {
@@ -45,6 +52,13 @@ impl StateTable {
     pub fn sites_with_ports_of(&self, id: &ContainerId) -> impl Iterator<Item = &SiteId> {
         let has_it = |ports: &PortReport| ports.binary_search_by_key(id, |status| status.container).is_ok();
         self.0.iter().filter(move |(_, report)| has_it(&report.ports)).map(|(site, _)| site)
+    }
+
+    /// The site, other than its owner, that has inherited the ports of a container whose home has left the mesh.
+    pub fn heir_of(&self, id: &ContainerId, owner: &SiteId, published: &PublishedPorts) -> Option<SiteId> {
+        let keeps =
+            |site: &SiteId| self.ports_of(site, id).any(|status| status.is_kept() && published.stays(&status.port));
+        self.sites_with_ports_of(id).copied().find(|site| site != owner && keeps(site))
     }
 
     /// The ports that a site reports.

@@ -191,7 +191,8 @@ impl BackupCommands {
         present.clients.clone_from(&next.clients);
         present.options.host.backup.clone_from(&next.options.host.backup);
         present.options.network.former_address = next.options.network.former_address;
-        Some(Changes::between(&present, next, has_new_image).fields)
+        let fields = Changes::between(&present, next, has_new_image).fields;
+        Some(fields.into_iter().filter(|field| field != "port_home").collect())
     }
 
     /// Makes the interrupted runs due again. A job that was backed up during a run is running already.

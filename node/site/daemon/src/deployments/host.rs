@@ -2,20 +2,22 @@
 //!
 //! Call these only after admission: their answers show what exists on the host.
 
+use std::net::IpAddr;
 use std::ops::RangeInclusive;
 use std::os::unix::fs::FileTypeExt;
 use std::path::Path;
 
 use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::view::{Deploy, DockerContainerView, Port, Transport};
-use godwit_containers::ErrorKind;
+use godwit_containers::containers::port_book::{PortConflict, PortOps};
 use godwit_containers::traits::LifecycleOps;
 use godwit_daemon_core::lifecycle::{group, resources};
+use godwit_daemon_core::port_conflicts;
 use godwit_daemon_core::problem::engine;
 use godwit_daemon_core::spec::engine_port;
 use godwit_daemon_routing::address;
 use godwit_ledger::state::State;
-use godwit_options::{AnyPort, HostAccess, HostNamespace, RunOptions};
+use godwit_options::{AnyPort, HostAccess, HostNamespace};
 use godwit_protocol::application::Naming;
 use godwit_protocol::bounded::List;
 use godwit_protocol::{ContainerId, Hash};
@@ -25,7 +27,7 @@ use super::Deployments;
 /// The host ports for a port that names none: below Kubernetes' node ports and the kernel's ephemeral ones.
 const CHOSEN_PORTS: RangeInclusive<u16> = 20_000..=29_999;
 
-/// The most host ports that are tried for one port. Each try lists the engine's containers.
+/// The most host ports that are tried for one port.
 const TRIES_MAX: usize = 128;
 
 impl Deployments {
@@ -43,41 +45,37 @@ impl Deployments {
             return Ok(());
         }
         self.context.balancing.await_block(state.height().0).await;
-        let mut here = self.context.runtime.list().await.map_err(engine)?;
-        let is_dnat = |options: &RunOptions| self.context.config.engine.publishes_by_dnat(options);
-        // Only Docker lends the ports of a stopped container to another.
-        here.retain(|it| {
-            it.state == godwit_containers::State::Running
-                || is_dnat(&it.spec.deploy.options)
-                || is_dnat(&deploy.options)
-        });
-        let (own, others): (Vec<_>, Vec<_>) =
-            here.iter().map(|listed| &listed.spec.deploy).partition(|it| self.is_replaced_by(&it.container, deploy));
-        let leaving: Vec<_> = own.iter().flat_map(|it| it.ports.iter().copied()).collect();
-        let deploy = &self.choose_ports(deploy.clone(), &leaving).await?;
-        for port in
-            deploy.ports.iter().copied().filter(|it| !deploy.options.network.is_entry(&it.key())).map(engine_port)
-        {
-            let publishes = |it: &&godwit_containers::Deploy| {
-                it.ports.iter().any(|its| (its.site, its.protocol) == (port.site, port.protocol))
+        let is_leaving = |holder: ContainerId| self.is_replaced_by(&port_conflicts::member_for(&state, holder), deploy);
+        let booked = self.context.runtime.booked_ports();
+        let leaving: Vec<_> = booked.iter().filter(|it| is_leaving(it.holder)).map(|it| it.port).collect();
+        let chosen = self.choose_ports(deploy.clone(), &leaving).await?;
+        let (network, home) = (&chosen.options.network, self.context.home(deploy.tenant.clone()));
+        for port in chosen.ports.iter().copied().filter(|it| !network.is_entry(&it.key())).map(engine_port) {
+            let addresses: Vec<_> = port.addresses(network).into_iter().flatten().collect();
+            let conflict = match self.conflict_for_new(port, &addresses) {
+                _ if deploy.tenant.is_some() && port.site == godwit_dns::PORT => PortConflict::Godwit,
+                None => continue,
+                Some(PortConflict::Container { holder, .. }) if is_leaving(holder) => continue,
+                Some(conflict) => conflict,
             };
-            let may_be_own = own.iter().any(|it| publishes(it) || it.options.host.shares(HostNamespace::Network));
-            let supported = if is_dnat(&deploy.options) { port.check_dnat(&deploy.options.network) } else { Ok(()) };
-            let cause = match supported.and_then(|()| port.check_free(&deploy.options.network)).map_err(ErrorKind::from)
-            {
-                _ if others.iter().flat_map(|it| it.local_ports()).any(|its| its.is_at(&port)) => {
-                    ErrorKind::PortTaken(port.site)
-                }
-                _ if deploy.tenant.is_some() && port.site == godwit_dns::PORT => ErrorKind::PortTaken(port.site),
-                Ok(()) => continue,
-                Err(ErrorKind::PortTaken(_)) if may_be_own || in_docker.iter().any(|one| one.holds(&port.key())) => {
-                    continue;
-                }
-                Err(cause) => cause,
-            };
-            return Err(ApiProblem::new(Kind::Conflict, cause.to_string()));
+            let is_freed = conflict == PortConflict::HostProgram
+                && (in_docker.iter().any(|one| one.holds(&port.key())) || self.replaces_host_network(deploy).await?);
+            if !is_freed {
+                return Err(port_conflicts::denied(&self.context, Some(&home), &port, conflict));
+            }
         }
         Ok(())
+    }
+
+    fn conflict_for_new(&self, port: godwit_containers::Port, addresses: &[IpAddr]) -> Option<PortConflict> {
+        self.context.runtime.port_conflict(ContainerId(rand::random()), port, addresses)
+    }
+
+    /// Whether a deployment replaces a container on the host's network, whose ports look like those of the host's programs.
+    async fn replaces_host_network(&self, deploy: &Deploy) -> Result<bool, ApiProblem> {
+        let here = self.context.runtime.list().await.map_err(engine)?;
+        let mut all = here.iter().map(|listed| &listed.spec.deploy);
+        Ok(all.any(|it| it.options.host.shares(HostNamespace::Network) && self.is_replaced_by(&it.container, deploy)))
     }
 
     /// Whether a container has the name or the project of a deployment, whose sender then answers for their conflicts.
@@ -112,8 +110,13 @@ impl Deployments {
         mut deploy: Deploy,
         leaving: &[godwit_containers::Port],
     ) -> Result<Deploy, ApiProblem> {
+        if !deploy.options.network.any_ports.is_empty() {
+            // A predecessor that has just been removed may still hold the port that its successor should get.
+            let height = self.context.ledger.borrow().height();
+            self.context.balancing.await_block(height.0).await;
+        }
         for wanted in std::mem::take(&mut deploy.options.network.any_ports) {
-            let port = self.free_port(&deploy, wanted, leaving).await?;
+            let port = self.free_port(&deploy, wanted, leaving)?;
             deploy.options.network.port_addresses.extend(wanted.address.map(|address| (port.key(), [address].into())));
             deploy.ports = List::new(deploy.ports.iter().copied().chain([port]).collect())
                 .map_err(|long| ApiProblem::new(Kind::Invalid, format!("the list of ports: {long}")))?;
@@ -121,7 +124,7 @@ impl Deployments {
         Ok(deploy)
     }
 
-    async fn free_port(
+    fn free_port(
         &self,
         deploy: &Deploy,
         wanted: AnyPort,
@@ -131,7 +134,8 @@ impl Deployments {
         for host in candidates(deploy, wanted) {
             let port = Port { host, container: wanted.container, protocol };
             if deploy.ports.iter().all(|its| its.key() != port.key())
-                && (leaving.iter().any(|its| its.site == host) || self.protector.is_port_free(engine_port(port)).await)
+                && (leaving.iter().any(|its| its.site == host)
+                    || self.conflict_for_new(engine_port(port), &[]).is_none())
             {
                 return Ok(port);
             }

@@ -22,7 +22,7 @@ use godwit_daemon_core::backups::Backups;
 use godwit_daemon_core::constraints;
 use godwit_daemon_core::context::{OwedProof, SiteContext};
 use godwit_daemon_core::disk::{Account, GuestDisk};
-use godwit_daemon_core::failover::{Protector, protection_for};
+use godwit_daemon_core::failover::protection_for;
 use godwit_daemon_core::handoff::ImageTransfers;
 use godwit_daemon_core::lifecycle::admission::{admit_deploy, check_options, check_site, check_spec};
 use godwit_daemon_core::lifecycle::{Lifecycle, Origin, group};
@@ -48,7 +48,6 @@ pub(super) struct Deployments {
     pub event_loop: LoopHandle,
     pub remote: Arc<Remote>,
     pub lifecycle: Lifecycle,
-    pub protector: Arc<Protector>,
     pub backups: Arc<Backups>,
     pub reads: Reads,
     pub images: ImageTransfers,
@@ -155,7 +154,8 @@ impl Deployments {
         let request = deploy.clone();
         self.event_loop.core(move |core| check_site(core, &request).and_then(|()| check_spec(request))).await??;
         constraints::of_deployment(context, deploy, &context.me)?;
-        godwit_daemon_core::ports::check(context, deploy)?;
+        let request = deploy.clone();
+        self.event_loop.core(move |core| godwit_daemon_core::port_conflicts::check_planned(core, &request)).await??;
         godwit_daemon_core::lan::check(context, deploy, in_docker).await?;
         self.check_host(deploy, in_docker).await?;
         match context.disk.guest_at(Some(&context.home(deploy.tenant.clone()))) {

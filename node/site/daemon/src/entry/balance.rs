@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Instant;
 
+use godwit_containers::containers::port_book::Substitute;
 use godwit_daemon_core::context::SiteContext;
-use godwit_daemon_core::ports::PublishedPorts;
 use godwit_daemon_core::remote::Remote;
 use godwit_daemon_core::snapshot::Snapshot;
 use godwit_daemon_core::states::StateTable;
 use godwit_daemon_routing::balancing::Round;
 use godwit_dataplane::detour::{Detour, Detours};
-use godwit_dataplane::entry::{EntryPort, Pool};
+use godwit_dataplane::ports::{Pool, Server};
 use godwit_ledger::state::State;
 use godwit_protocol::{ContainerId, FleetId};
 use tracing::warn;
@@ -33,7 +33,7 @@ impl Balancer {
         Self {
             context: Arc::clone(context),
             heartbeats,
-            detours: Detours::default(),
+            detours: Detours::new(context.runtime.firewall().clone()),
             has_failed: false,
             fleets: BTreeMap::new(),
         }
@@ -48,20 +48,29 @@ impl Balancer {
     }
 
     /// The pool of a fleet's entry port. During a rollout some members may lack the port.
-    pub fn pool(&self, shared: &EntryPort, members: &[EntryPort]) -> Pool {
-        let ports: BTreeMap<_, _> = members.iter().map(|entry| (entry.container, *entry)).collect();
-        let mut candidates = self.fleets.get(&FleetId(shared.container.0)).cloned().unwrap_or_default();
-        candidates.0.retain(|one| ports.contains_key(&one.container));
-        let port = |one: &Candidate| ports[&one.container];
-        let serving = candidates.0.iter().filter(|one| candidates.is_in_service(one)).map(port).collect();
-        Pool { members: members.to_vec(), serving, chosen: candidates.chosen().into_iter().map(port).collect() }
+    pub fn pool(&self, holder: ContainerId, members: &[Server]) -> Pool {
+        let servers: BTreeMap<_, _> = members.iter().map(|server| (server.container, *server)).collect();
+        let mut candidates = self.fleets.get(&FleetId(holder.0)).cloned().unwrap_or_default();
+        candidates.0.retain(|one| servers.contains_key(&one.container));
+        let server = |one: &Candidate| servers[&one.container];
+        let serving = candidates.0.iter().filter(|one| candidates.is_in_service(one)).map(server).collect();
+        Pool { members: members.to_vec(), serving, chosen: candidates.chosen().into_iter().map(server).collect() }
     }
 
-    /// Ends a round that began at this time, once the entry ports have their pools.
-    pub async fn finish(&mut self, state: &State, open: &[EntryPort], began: Instant) {
-        let substitutes = self.context.balancing.substitutes.lock().clone();
-        let mut detours: Vec<_> =
-            substitutes.iter().filter_map(|(from, to)| substitute(state, from, to, open)).collect();
+    /// The containers that get the new connections of others during their updates.
+    pub fn substitutes(&self, state: &State) -> Vec<Substitute> {
+        let substitute = |(of, container): (&ContainerId, &ContainerId)| {
+            Some(Substitute { of: *of, container: *container, address: state.container(container)?.register.address })
+        };
+        self.context.balancing.substitutes.lock().iter().filter_map(substitute).collect()
+    }
+
+    /// Ends a round that began at this time, once the ports have their pools. `open` are the holders of this site's open ports.
+    pub async fn finish(&mut self, state: &State, open: &BTreeSet<ContainerId>, began: Instant) {
+        let detour = |Substitute { of, address, .. }: Substitute| {
+            Some(Detour::Substitute { from: state.container(&of)?.register.address.0, to: address.0 })
+        };
+        let mut detours: Vec<_> = self.substitutes(state).into_iter().filter_map(detour).collect();
         detours.extend(self.fleets.iter().filter_map(|(id, candidates)| Some(candidates.detour(state.fleet(id)?))));
         let failure = self.detours.set(&detours).await.err();
         if !std::mem::replace(&mut self.has_failed, failure.is_some())
@@ -76,10 +85,10 @@ impl Balancer {
     }
 
     /// Only a site that may have clients of a fleet asks for heartbeats, and only over connections that it has anyway.
-    fn watch_sites(&mut self, state: &State, open: &[EntryPort]) {
+    fn watch_sites(&mut self, state: &State, open: &BTreeSet<ContainerId>) {
         let (mut sites, has_containers) = (BTreeSet::new(), state.container_count_of(&self.context.me) > 0);
         for (id, candidates) in &self.fleets {
-            if has_containers || open.iter().any(|entry| entry.container == id.port_holder()) {
+            if has_containers || open.contains(&id.port_holder()) {
                 sites.extend(
                     candidates.chosen().iter().map(|one| one.site).filter(|site| self.context.net.is_connected(site)),
                 );
@@ -89,15 +98,4 @@ impl Balancer {
         }
         self.heartbeats.watch(sites);
     }
-}
-
-fn substitute(state: &State, from: &ContainerId, to: &ContainerId, open: &[EntryPort]) -> Option<Detour> {
-    let published = PublishedPorts::of(state, from).unwrap_or_default();
-    let ordinary =
-        published.ports.iter().filter(|it| it.addresses.is_empty() && !published.is_entry(it)).map(|it| it.port);
-    let entries = open.iter().filter(|entry| entry.container == *from).map(|entry| entry.port);
-    // A rule for that port would take the queries of the site's own DNS server.
-    let ports = ordinary.chain(entries).filter(|port| port.site != godwit_dns::PORT).collect();
-    let [from, to] = [from, to].map(|id| state.container(id).map(|known| known.register.address.0));
-    Some(Detour::Substitute { from: from?, to: to?, ports })
 }

@@ -4,7 +4,7 @@ use godwit_api::acting;
 use godwit_api::request::Notice;
 use godwit_daemon_core::handoff::Finished;
 use godwit_daemon_core::loop_core::{Fatal, Fate, Step};
-use godwit_daemon_core::warm;
+use godwit_daemon_core::{port_conflicts, warm};
 use godwit_ledger::replica;
 use godwit_options::clock::now;
 use godwit_protocol::handoff::{Action, JournalEntry, Outcome};
@@ -152,6 +152,7 @@ impl Host {
                 Step::Reexecute => self.restart_requested = true,
                 Step::Recovered(container) => self.resumed(container),
                 Step::Site(input) => {
+                    port_conflicts::note_offer(&mut self.core, &input);
                     let effects = self.core.site.step(now(), input);
                     self.apply_effects(effects)?;
                 }

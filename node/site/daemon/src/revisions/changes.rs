@@ -7,7 +7,7 @@ use godwit_api::revision::variable_name;
 use godwit_api::view::Deploy;
 use godwit_daemon_core::spec::LIVE_FIELDS;
 use godwit_ledger::state::State;
-use godwit_options::OnDrain;
+use godwit_options::{OnDrain, PORT_HOME};
 use godwit_protocol::bounded::Text;
 use godwit_protocol::{Address, ContainerId};
 use serde_json::Value;
@@ -33,10 +33,8 @@ impl Changes {
     pub fn between(old: &Deploy, new: &Deploy, has_new_image: bool) -> Self {
         let mut fields = differing(old, new);
         fields.extend(has_new_image.then(|| "image".to_owned()));
-        // The engine publishes the ports of a container without entry sites.
-        let moves_ports = old.options.network.entry_sites.is_empty() != new.options.network.entry_sites.is_empty();
         let needs_process = |fields: &BTreeSet<String>| fields.iter().any(|name| !LIVE_FIELDS.contains(&name.as_str()));
-        let restarts = has_new_image || moves_ports || needs_process(&fields);
+        let restarts = has_new_image || needs_process(&fields);
         let recreates = has_new_image || needs_process(&differing(&as_docker_has_it(old), &as_docker_has_it(new)));
         if fields.len() > 1 {
             fields.remove("compose");
@@ -91,6 +89,7 @@ fn fields_of(deploy: &Deploy) -> BTreeMap<String, Value> {
         "schedule": options.host.schedule.take(),
         "sleep_after_ms": options.host.sleep_after_ms.take(),
         "on_drain": options.labels.remove(OnDrain::LABEL),
+        "port_home": options.labels.remove(PORT_HOME),
         "recreate": options.labels.remove(RECREATIONS),
         "restart": options.labels.remove(RESTARTS),
         "command": std::mem::take(&mut rest.multiline_command),
@@ -172,6 +171,12 @@ mod tests {
             "options.labels",
             true,
         );
+        check(changes(false, |new| new.options.network.entry_sites.push("all".into())), "entry_sites", false);
+        check(
+            changes(false, |new| new.options.labels = [(PORT_HOME.into(), "faro".into())].into()),
+            "port_home",
+            false,
+        );
         check(changes(false, |new| new.multiline_command.push("run".into())), "command", true);
     }
 
@@ -186,7 +191,6 @@ mod tests {
         for (old, new, recreates) in [
             (file("/a", "YQ=="), file("/a", "Yg=="), false),
             (file("/a", "YQ=="), file("/b", "YQ=="), true),
-            (plain.clone(), serde_json::json!({ "network": { "entry_sites": ["all"] } }), false),
             (plain.clone(), label(RESTARTS), false),
             (plain.clone(), label(RECREATIONS), true),
             (plain, label("team"), true),

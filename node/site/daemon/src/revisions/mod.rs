@@ -36,11 +36,11 @@ use godwit_containers::traits::ImageOps;
 use godwit_daemon_core::admission::{Principal, Way};
 use godwit_daemon_core::backups::Backups;
 use godwit_daemon_core::context::SiteContext;
-use godwit_daemon_core::failover::Protector;
 use godwit_daemon_core::handoff::ImageTransfers;
 use godwit_daemon_core::lifecycle::Lifecycle;
 use godwit_daemon_core::lifecycle::updates::attributes::{self, refused};
 use godwit_daemon_core::loop_core::{Completion, LoopHandle};
+use godwit_daemon_core::ports::PortHome;
 use godwit_daemon_core::problem::{privileged, unknown};
 use godwit_daemon_core::remote::Remote;
 use godwit_daemon_core::spec::{self, Registered};
@@ -55,6 +55,7 @@ use godwit_protocol::container::Image;
 use godwit_protocol::policy::facts::ImageVariants;
 use godwit_protocol::profile::{Instance, Urgency};
 use godwit_protocol::record::revision::{Revision, RevisionOutcome as Outcome};
+use godwit_protocol::version::RELEASE_5_RULES;
 use godwit_protocol::{ContainerId, ImageId, Millis, Signed};
 pub(crate) use owner::Prepared;
 
@@ -72,7 +73,6 @@ pub(super) struct Revisions {
     pub event_loop: LoopHandle,
     pub remote: Arc<Remote>,
     pub lifecycle: Lifecycle,
-    pub protector: Arc<Protector>,
     pub backups: Arc<Backups>,
     pub volumes: Arc<Volumes>,
     pub images: ImageTransfers,
@@ -191,8 +191,7 @@ impl Revisions {
         let (hostname, image) = (spec.deploy.hostname.clone(), stored.image.reference);
         let deploy = Deploy { hostname, image, profile, ..spec::request_of(spec.deploy, registered) };
         if !attributes::covers(&self.context, state, id, (&stored.attributes, &deploy)) {
-            let error =
-                format!("revision {number} has privileges, volumes or entry ports that the ledger does not record");
+            let error = format!("revision {number} has privileges, volumes or ports that the ledger does not record");
             return Err(
                 ApiProblem::new(Kind::Conflict, error).remedy("a site that ran it has changed it, so deploy it again")
             );
@@ -254,6 +253,9 @@ impl Revisions {
             }
             return Ok(revised);
         }
+        if !changes.restarts {
+            self.check_moves_ports_live(&state, &draft).await?;
+        }
         if draft.is_dry_run {
             return Ok(Revised { outcome: RevisionOutcome::Planned, ..revised });
         }
@@ -282,6 +284,22 @@ impl Revisions {
         revised.notes.extend(left_behind);
         // The loop publishes its snapshot before it runs this closure.
         self.event_loop.core(|_| revised).await
+    }
+
+    /// Declines an owner of 0.4.0, which would restart the container for a change of its ports' sites.
+    async fn check_moves_ports_live(&self, state: &State, draft: &RevisionDraft) -> Result<(), ApiProblem> {
+        let [old, new] = [&draft.present, &draft.deploy]
+            .map(|deploy| (deploy.options.network.entry_sites.is_empty(), PortHome::wanted_by(deploy)));
+        let owner = state.container(&draft.container).map_or(self.context.me, |known| known.owner);
+        if old == new
+            || owner == self.context.me
+            || self.event_loop.core(move |core| core.site.is_ready_for(now(), &owner, RELEASE_5_RULES)).await?
+        {
+            return Ok(());
+        }
+        let name = self.context.name_of(&owner);
+        let error = format!("{name} has not announced Godwit 0.5.0, before which ports do not move without a restart");
+        Err(ApiProblem::new(Kind::Conflict, error).remedy("upgrade that site, or migrate the container first"))
     }
 
     /// Checks a draft against the ledger, and derives its record, which still has the present image's id.

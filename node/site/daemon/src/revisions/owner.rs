@@ -8,8 +8,9 @@ use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::operation::revision::{ImageChoice, RevisionOrder};
 use godwit_api::operation::unexpected;
 use godwit_api::view::{Deploy, MAX_PORTS, Port, Revised, RevisionOutcome};
+use godwit_containers::Spec;
+use godwit_containers::containers::port_book::PortOps;
 use godwit_containers::traits::{LifecycleOps, StateOps};
-use godwit_containers::{ErrorKind, Spec};
 use godwit_daemon_core::activity::Request;
 use godwit_daemon_core::admission::Way;
 use godwit_daemon_core::lifecycle::held_volumes::lasting_names;
@@ -19,12 +20,13 @@ use godwit_daemon_core::loop_core::LoopCore;
 use godwit_daemon_core::problem::{engine, unknown, unwelcome};
 use godwit_daemon_core::remote::wire::Frame;
 use godwit_daemon_core::spec::{Assigned, split};
-use godwit_daemon_core::volume_names;
+use godwit_daemon_core::{port_conflicts, volume_names};
 use godwit_ledger::refusal::{Refusal, VolumeObstacle};
 use godwit_options::is_unnamed_of;
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::capacity::Capacity;
 use godwit_protocol::container::Image;
+use godwit_protocol::operator::Home;
 use godwit_protocol::{ContainerId, ImageId, MilliCpu, SiteId};
 use serde::{Deserialize, Serialize};
 
@@ -99,7 +101,7 @@ impl Revisions {
         let (wanted, registered) = split(deploy.clone(), assigned);
         wanted.check().map_err(|bad| ApiProblem::new(Kind::Invalid, bad.to_string()))?;
         let (admitted, _) = admission.admit_new(&way, &deploy, &wanted)?;
-        self.check_new_ports(&old.deploy, &wanted).await?;
+        self.check_new_ports(state.home(&container).as_ref(), &old.deploy, &wanted)?;
 
         let _hold = self.context.runtime.image_book.hold_arrivals();
         let image =
@@ -260,18 +262,18 @@ impl Revisions {
         Ok(Deploy { cpu_m, ..self.deployments.fit_to_host(checked).await? })
     }
 
-    async fn check_new_ports(
+    fn check_new_ports(
         &self,
+        home: Option<&Home>,
         old: &godwit_containers::Deploy,
         new: &godwit_containers::Deploy,
     ) -> Result<(), ApiProblem> {
-        for port in new.local_ports() {
-            let checked = match port.addresses(&new.options.network)[..] {
-                _ if old.ports.iter().any(|its| its.is_at(&port)) => Ok(()),
-                [None] if !self.protector.is_port_free(port).await => Err(ErrorKind::PortTaken(port.site)),
-                _ => port.check_free(&new.options.network).map_err(ErrorKind::from),
-            };
-            checked.map_err(|cause| ApiProblem::new(Kind::Conflict, cause.to_string()))?;
+        let present = old.local_ports();
+        for port in new.local_ports().into_iter().filter(|port| !present.iter().any(|its| its.is_at(port))) {
+            let addresses: Vec<_> = port.addresses(&new.options.network).into_iter().flatten().collect();
+            if let Some(conflict) = self.context.runtime.port_conflict(new.container, port, &addresses) {
+                return Err(port_conflicts::denied(&self.context, home, &port, conflict));
+            }
         }
         Ok(())
     }

@@ -8,7 +8,7 @@ use std::path::Path;
 pub use args::MemberCommand;
 use args::{PromoteArgs, ProposeArgs, RotateArgs};
 use godwit_api::resolve::is_id_prefix;
-use godwit_api::view::{Appended, MembersView, ProposedChange, SiteView, StatusView};
+use godwit_api::view::{Appended, ContainerView, MembersView, ProposedChange, SiteView, StatusView};
 use godwit_config::Config;
 use godwit_config::storage::key;
 use godwit_daemon::preview::ChangePreview;
@@ -218,7 +218,13 @@ async fn review(
 ) -> Result<String, CliError> {
     let sites: Vec<SiteView> = api.get(&["v1", "sites"], &[]).await?;
     let preview = ChangePreview::of(change, members, &sites);
-    for warning in &preview.warnings {
+    let mut passing = None;
+    if let Some(leaving) = sites.iter().find(|site| *change == Change::Remove(site.site)) {
+        // An observer lists no containers.
+        let containers: Vec<ContainerView> = api.get(&["v1", "containers"], &[]).await.unwrap_or_default();
+        passing = godwit_project::deployment::ports::passing_on(&leaving.name, &containers);
+    }
+    for warning in preview.warnings.iter().chain(&passing) {
         out.remark(&format!("warning: {warning}"));
     }
     match preview.fatal {

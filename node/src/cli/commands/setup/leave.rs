@@ -12,6 +12,7 @@ use godwit_config::storage::operator;
 use godwit_config::{Config, DEFAULT_FILE};
 use godwit_daemon_core::stop_signals::StopSignals;
 use godwit_project::client::ApiClient;
+use godwit_project::deployment::ports;
 use godwit_project::terminal::error::CliError;
 use godwit_project::terminal::input;
 use godwit_project::terminal::output::Out;
@@ -78,6 +79,8 @@ pub async fn leave(args: &LeaveArgs, file: Option<&Path>, out: Out) -> Result<()
             }
             // The site may have set files aside meanwhile, and another archive may have left.
             interrupt.or(check_last_copies(&api, &config, args)).await??;
+            let warning = ports::passing_on(&status.name, &containers(&api).await?);
+            warning.iter().for_each(|warning| out.remark(&format!("warning: {warning}")));
             remove(&api, status.site, wait, &mut interrupt, out).await
         }
         .await;

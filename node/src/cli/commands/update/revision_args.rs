@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use godwit_api::view::{Deploy, Revise};
-use godwit_options::{HealthCheck, MoveHooks, OnDrain, Restart};
+use godwit_options::{HealthCheck, MoveHooks, OnDrain, PORT_HOME, Restart};
 use godwit_project::deployment::backup::ScheduleArgs;
 use godwit_project::deployment::ports::{self, PortMapping};
 use godwit_project::deployment::{limits, run_options};
@@ -42,9 +42,6 @@ pub struct RevisionArgs {
     /// Withdraw a host port, such as 8080 or 53/udp; repeatable
     #[arg(long, value_name = "PORT", group = "change")]
     remove_port: Vec<String>,
-    /// Publish its ports at `all` of the operator's sites, at these, or with `none` where it runs
-    #[arg(long, value_name = "SITE,...", value_delimiter = ',', group = "change")]
-    publish_at: Option<Vec<String>>,
     /// The program to run, in place of the image's ENTRYPOINT and CMD
     #[arg(long, value_name = "PROGRAM", group = "change")]
     entrypoint: Option<String>,
@@ -120,6 +117,12 @@ struct LiveArgs {
     /// The memory that it reserves on each device
     #[arg(long, value_name = "SIZE", value_parser = limits::memory, group = "change")]
     gpu_memory: Option<Bytes>,
+    /// Publish its ports only at `all` of the operator's sites, or at these; `none` returns them to their home
+    #[arg(long, value_name = "SITE,...", value_delimiter = ',', group = "change")]
+    publish_at: Option<Vec<String>>,
+    /// Keep its ports at this site wherever it runs, in place of the site that deployed it
+    #[arg(long, value_name = "SITE", group = "change")]
+    port_home: Option<String>,
     /// How a drain may move it
     #[arg(long, value_enum, value_name = "HOW", group = "change")]
     on_drain: Option<OnDrain>,
@@ -205,7 +208,7 @@ impl RevisionArgs {
                 "retries": self.health_retries,
             },
             "network": {
-                "entry_sites": self.publish_at.clone().map(ports::entry_sites),
+                "entry_sites": live.publish_at.clone().map(ports::entry_sites),
                 "port_addresses": network.port_addresses,
                 "any_ports": (!network.any_ports.is_empty()).then_some(&network.any_ports),
             },
@@ -235,6 +238,9 @@ impl RevisionArgs {
         }
         if let Some(how) = live.on_drain {
             options["labels"][OnDrain::LABEL] = how.label().map(|(_, value)| value).into();
+        }
+        if let Some(site) = &live.port_home {
+            options["labels"][PORT_HOME] = site.as_str().into();
         }
         if self.reset_command {
             (patch["command"], options["entrypoint"]) = (Value::Null, Value::Null);

@@ -19,7 +19,7 @@ use crate::admission::Way;
 use crate::context::SiteContext;
 use crate::lifecycle::admission;
 use crate::loop_core::LoopCore;
-use crate::{ports, spec, volume_names};
+use crate::{port_conflicts, ports, spec, volume_names};
 
 /// The container in whose place this one serves during an update. An attribute of its `Register`.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -40,6 +40,7 @@ pub fn of_draft(core: &LoopCore, draft: &RevisionDraft, way: &Way) -> Result<Att
     admission::check_options(core, &Deploy { profile: None, ..deploy.clone() })?;
     let owner = state.container(container).map_or(core.context.me, |known| known.owner);
     admission::check_volumes(core, (deploy, &owner), home.as_ref(), Some(state.leader(container)))?;
+    ports::check_home(state, home.as_ref(), present, deploy)?;
     // A profile that has been removed or lowered since does not block other changes.
     if (&deploy.profile, deploy.cpu_m, deploy.memory_bytes) != (&present.profile, present.cpu_m, present.memory_bytes) {
         attributes = replaced(attributes, admission::urgency(core, deploy, home.as_ref())?)?;
@@ -71,7 +72,8 @@ pub fn derive(core: &LoopCore, mut attributes: Attributes, deploy: &Deploy) -> R
     attributes = replaced(replaced(replaced(attributes, needs)?, hooks)?, restart)?;
     attributes = networks::attach(state, attributes, deploy)?;
     crate::lan::check_networks(&attributes, deploy)?;
-    ports::attach(&core.context, volume_names::attach(attributes, &deploy.options)?, deploy)
+    attributes = ports::attach(state, volume_names::attach(attributes, &deploy.options)?, deploy)?;
+    port_conflicts::check(core, &attributes, deploy).map(|()| attributes)
 }
 
 /// Sets or removes the attribute that keeps the mode `pre-copy` apart from the one that protection sets.
@@ -96,7 +98,10 @@ pub fn covers(
     (attributes, deploy): (&Attributes, &Deploy),
 ) -> bool {
     let all = state.container_attributes(container).fixed().merged(attributes);
+    // The ledger lacks the ports of a container from an early release. Only a site of this operator is believed about those.
+    let is_at_own_site = state.container(container).is_some_and(|it| context.shares_operator_with(state, &it.owner));
     records(context, state, &all, deploy)
+        && (is_at_own_site || ports::are_recorded(&all, deploy))
         && state.lan_address(container).map(|its| its.address.0) == deploy.options.network.lan_address
 }
 

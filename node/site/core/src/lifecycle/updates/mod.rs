@@ -180,6 +180,11 @@ impl Lifecycle {
         }
         self.event_loop.record_change(RevisionChange::Begin(Box::new(revision.signed.clone())).into()).await?;
         info!(%container, number, "update: the trial has begun");
+        if !revision.spec.deploy.options.network.entry_sites.is_empty() {
+            // A port that becomes an entry port of this site keeps its connections only if it is one before it ends as a local one.
+            let height = self.context.ledger.borrow().height();
+            self.context.balancing.await_block(height.0).await;
+        }
         let began = std::time::Instant::now();
         let mut tried = self.try_revision(&claim, revision, &cancel).await;
         if let Err(failure) = &mut tried
