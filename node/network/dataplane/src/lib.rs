@@ -50,6 +50,7 @@ mod range;
 mod reply_routing;
 pub mod reservation;
 pub mod resolver;
+mod returned;
 pub mod setup;
 pub mod shared_namespace;
 pub mod syn_hold;
@@ -467,9 +468,7 @@ fn warn_if_failed(address: Address, done: Result<(), Error>) {
 /// The device where packets wait, with what it takes that they are let through when they come out of it again.
 async fn open_packet_buffer(handle: &Handle, range: Range) -> io::Result<PacketBuffer> {
     let hold = PacketBuffer::open()?;
-    // They come from anywhere, this host's own addresses among it.
     accept_any_source(handle, range, packet_buffer::DEVICE, hold.index()?).await.map_err(io::Error::other)?;
-    sysctl::set(&format!("net/ipv4/conf/{}/accept_local", packet_buffer::DEVICE), "1").map_err(io::Error::other)?;
     Ok(hold)
 }
 
@@ -501,6 +500,8 @@ fn parse_host_route(route: &RouteMessage, range: Range, tunnel: Option<u32>) -> 
 /// acts as the strict one, so the device gets the gateway's address, which this host has anyway.
 async fn accept_any_source(handle: &Handle, range: Range, name: &str, index: u32) -> Result<(), Error> {
     sysctl::set(&format!("net/ipv4/conf/{name}/rp_filter"), "0")?;
+    // A packet that this site has sent can come back, from the buffer or from another site's.
+    sysctl::set(&format!("net/ipv4/conf/{name}/accept_local"), "1")?;
     let mut address = handle.address().add(index, range.gateway().into(), 32).replace();
     // With this scope it is never chosen as a source address.
     address.message_mut().header.scope = AddressScope::Host;

@@ -34,7 +34,7 @@ pub(super) struct OutgoingHold {
 /// The table of one address family. Its set keeps the elements of the previous process, whose arrivals must stay silent.
 pub(crate) fn table(range: Range, family: &Family, arriving: &BTreeSet<Ipv4Addr>) -> Table {
     let (Family { ip, address, .. }, header) = (family, hook::HOLD_OUTGOING);
-    let next_hop = if family.is_ipv6() { "fe80::1" } else { "169.254.0.1" };
+    let next_hop = family.next_hop();
     let body = format!(
         "set arriving {{ type {address}; flags timeout; }}\nchain hold-outgoing {{\n{header}\n\
          iifname {BRIDGE} {ip} saddr @arriving meta l4proto {{ tcp, udp }} \

@@ -19,8 +19,12 @@ pub const UNTRACKED: &str = "type filter hook prerouting priority raw;";
 /// After the filter of FIN and RST, which is at [`UNTRACKED`].
 pub const HOLD_OUTGOING: &str = "type filter hook prerouting priority raw + 1;";
 pub const MUTE: &str = "type filter hook prerouting priority raw + 2;";
+/// After conntrack, and before DNAT.
+pub const PAST_THE_HOST: &str = "type filter hook prerouting priority dstnat - 10;";
 /// The first NAT chain that translates a connection decides. So a detour overrides a port.
 pub const DETOURS: &str = "type nat hook prerouting priority dstnat - 6;";
+/// Before Docker's, which has the same ports while a container of 0.4.0 runs.
+pub const PORTS: &str = "type nat hook prerouting priority dstnat - 5;";
 pub const DNS_FALLBACK: &str = "type nat hook prerouting priority dstnat - 1;";
 /// After DNAT, so that the destination is final.
 pub const MARK_REPLIES: &str = "type filter hook prerouting priority dstnat + 10;";
@@ -31,6 +35,8 @@ pub const HOLD_SYNS: &str = "type filter hook prerouting priority dstnat + 11;";
 
 pub const ACCESS_INPUT: &str = "type filter hook input priority filter - 20;";
 pub const ISOLATION_INPUT: &str = "type filter hook input priority filter - 10;";
+/// After conntrack has undone the DNAT of a reply, at 100.
+pub const AFTER_NAT_INPUT: &str = "type filter hook input priority 200;";
 
 // Through the host.
 
@@ -41,11 +47,16 @@ pub const BEFORE_FIREWALLD_FORWARD: &str = "type filter hook forward priority fi
 
 // From the host.
 
+pub const UNTRACKED_OUTPUT: &str = "type filter hook output priority raw;";
+pub const MARK_RESETS: &str = "type route hook output priority mangle;";
 pub const DETOURS_OUTPUT: &str = "type nat hook output priority -106;";
+pub const PORTS_OUTPUT: &str = "type nat hook output priority -105;";
 
 // After routing.
 
 pub const BEFORE_SOURCE_NAT: &str = "type filter hook postrouting priority filter;";
+pub const PORT_SOURCES: &str = "type nat hook postrouting priority srcnat - 5;";
 /// Before the masquerading of kube-proxy and the CNI.
 pub const CLUSTER_SOURCES: &str = "type nat hook postrouting priority srcnat - 3;";
 pub const LAN_SOURCES: &str = "type nat hook postrouting priority srcnat - 3;";
+pub const AFTER_SOURCE_NAT: &str = "type filter hook postrouting priority srcnat + 5;";

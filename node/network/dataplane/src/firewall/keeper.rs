@@ -39,6 +39,7 @@ impl Firewall {
         if self.restore_tables(|_| true).await? {
             info!("another program has removed or changed nftables rules of the site, which installs them again");
             lan::restore_fences().await;
+            self.end_untranslated_flows().await;
         }
         self.shared.kernel.lock().await.refusal(|table| table.consequence.is_none())
     }

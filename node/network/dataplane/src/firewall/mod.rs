@@ -134,7 +134,7 @@ impl Firewall {
     /// Routes the replies to connections that came through the tunnel into its device.
     pub(crate) async fn set_tunnel(&self, handle: &Handle, device: u32) -> Result<(), Error> {
         *self.shared.tunnel.lock().await = Some(device);
-        self.open(reply_routing::SECTION, |_| ()).await?;
+        self.open(reply_routing::SECTION, |wanted| wanted.has_tunnel = true).await?;
         policy::remove_former_routes(handle, self.range).await;
         Ok(())
     }

@@ -8,7 +8,10 @@ use super::table::Table;
 use crate::detour::{self, Detour};
 use crate::host_firewall::firewalld;
 use crate::lan::{self, Segment};
-use crate::{Range, cluster, fin_rst_filter, ipv6, outgoing, reply_routing, resolver, setup, syn_hold, time_wait};
+use crate::ports::PortTable;
+use crate::{
+    Range, cluster, fin_rst_filter, ipv6, outgoing, reply_routing, resolver, returned, setup, syn_hold, time_wait,
+};
 
 /// What the site wants of the firewall. `None` stands for what this process has not learnt yet.
 #[derive(Debug)]
@@ -17,7 +20,10 @@ pub(crate) struct Wanted {
     /// The host's address families. Empty until the site sets up its network.
     families: Vec<Family>,
     has_firewalld: bool,
+    /// Whether the tunnel's device exists.
+    pub(super) has_tunnel: bool,
     pub access: Option<Access>,
+    pub ports: Option<PortTable>,
     /// The MAC address of the bridge.
     pub bridge: Option<[u8; 6]>,
     /// The host's name server, if it has one that containers can reach.
@@ -55,6 +61,11 @@ impl Family {
         Self::both(range).into_iter().take(if ipv6::is_enabled() { 2 } else { 1 }).collect()
     }
 
+    /// A next hop on a TUN device, where any address will do.
+    pub fn next_hop(&self) -> &'static str {
+        if self.is_ipv6() { "fe80::1" } else { "169.254.0.1" }
+    }
+
     pub fn is_ipv6(&self) -> bool {
         self.ip == "ip6"
     }
@@ -66,7 +77,9 @@ impl Wanted {
             range,
             families: Vec::new(),
             has_firewalld: false,
+            has_tunnel: false,
             access: None,
+            ports: None,
             bridge: None,
             name_server: None,
             arriving: None,
@@ -85,7 +98,8 @@ impl Wanted {
     pub(super) fn render(&self) -> Vec<Table> {
         let (range, mut tables) = (self.range, Vec::new());
         for family in &self.families {
-            tables.extend([reply_routing::table(family), syn_hold::table(family)]);
+            tables.extend([reply_routing::table(range, family), returned::table(family), syn_hold::table(family)]);
+            tables.extend(self.has_tunnel.then(|| reply_routing::past_the_host(family)));
             tables.extend(self.arriving.iter().map(|arriving| outgoing::table(range, family, arriving)));
         }
         if !self.families.is_empty() {
@@ -97,6 +111,7 @@ impl Wanted {
         }
         tables.extend(self.bridge.map(|own| setup::frames_table(range, own)));
         tables.extend(self.name_server.map(|upstream| resolver::fallback_table(range, upstream)));
+        tables.extend(self.ports.iter().flat_map(|ports| ports.render(range)));
         tables.extend(self.detours.iter().flat_map(|detours| detour::tables(detours)));
         tables.extend(self.isolation.iter().flatten().cloned());
         tables.extend(self.lan_addresses.iter().map(|(address, its)| lan::rules(range, *address, its.as_ref())));

@@ -17,7 +17,9 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 use godwit_protocol::{Address, ContainerId};
 use serde::{Deserialize, Serialize};
 
-use crate::Protocol;
+use crate::{Error, Firewall, Protocol};
+
+const SECTION: &str = "godwit-ports";
 
 /// All ports that answer at this site.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -65,6 +67,25 @@ pub struct Pool {
 impl Default for PortTable {
     fn default() -> Self {
         Self { rows: Vec::new(), site: Ipv4Addr::UNSPECIFIED, sites: BTreeSet::new(), refused: BTreeSet::new() }
+    }
+}
+
+impl Firewall {
+    /// Replaces the site's ports. Open connections keep their servers, until [`flows::end_outdated`].
+    ///
+    /// # Errors
+    /// [`Error::Network`] if the kernel refuses the rules.
+    pub async fn set_ports(&self, ports: PortTable) -> Result<(), Error> {
+        self.update(SECTION, |wanted| wanted.ports = Some(ports)).await
+    }
+
+    /// Ends the UDP flows that have begun while the rules were missing, and would go on past the containers.
+    pub(crate) async fn end_untranslated_flows(&self) {
+        let mut rows = Vec::new();
+        self.note(|wanted| rows.extend(wanted.ports.iter().flat_map(|ports| ports.rows.iter().cloned())));
+        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || flows::end_outdated(&[], &rows)).await {
+            tracing::warn!(%error, "cannot delete conntrack entries: clients of a UDP port may get no answer");
+        }
     }
 }
 

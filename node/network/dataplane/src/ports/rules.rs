@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-use super::{PortTable, Row, Server, released};
+use super::{PortTable, Row, SECTION, Server, released};
 use crate::detour::{spread, through_port};
 use crate::firewall::{Table, hook, mark};
 use crate::nft::set;
@@ -18,7 +18,7 @@ type Place = (Option<Ipv4Addr>, Protocol, u16);
 impl PortTable {
     pub(crate) fn render(&self, range: Range) -> [Table; 2] {
         // Not every kernel looks up sockets for its firewall (NFT_SOCKET).
-        let ports = Table::new("ip godwit-ports", self.ports(range, LISTENERS_FIRST)).or(self.ports(range, ""));
+        let ports = Table::new(format!("ip {SECTION}"), self.ports(range, LISTENERS_FIRST)).or(self.ports(range, ""));
         let stopped = Table::new("ip godwit-stopped", self.refusals());
         [
             ports.replacing(released::is_table),
