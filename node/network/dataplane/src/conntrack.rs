@@ -80,6 +80,8 @@ pub(super) enum Filter {
     Attributes(Vec<ConntrackAttribute>),
     /// The flows that this address has begun.
     Source(IpAddr),
+    /// The flows that this address answers, after any translation.
+    Server(IpAddr),
 }
 
 /// Passes the attributes of each IPv4 entry, whatever its protocol. Blocks.
@@ -87,6 +89,7 @@ pub(super) fn each_entry(filter: Filter, mut each: impl FnMut(Vec<ConntrackAttri
     let listing = match filter {
         Filter::Attributes(attributes) => ConntrackMessage::Get(attributes).into(),
         Filter::Source(address) => by_source(ORIGINAL, address),
+        Filter::Server(address) => by_source(REPLY, address),
     };
     netlink::dump(&connect()?, request(listing), |answer| {
         if let NetfilterMessageInner::Conntrack(ConntrackMessage::New(attributes)) = answer.inner {

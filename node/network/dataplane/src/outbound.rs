@@ -1,11 +1,14 @@
-//! Keeps the source address of a container's flows to the outside when it moves.
+//! Keeps the addresses of a container's flows with the outside when it moves.
 //!
 //! The site at which a flow began has masqueraded it, so its packets must go on leaving there. A TCP segment shows that its
 //! connection is older than the move, but a datagram does not. So the source lists the UDP and ICMP echo flows, and the target
 //! creates a conntrack entry for each, without NAT and with the mark that leads into the tunnel.
 //!
 //! Such an entry is a lease, which the first site renews for as long as it has the translation. The daemon deletes one that has run
-//! out, and the flow then begins anew at the container's present site. All calls block.
+//! out, and the flow then begins anew at the container's present site.
+//!
+//! The UDP flows that clients have begun are listed too, or the container's next datagram would be masqueraded as a new flow. Their
+//! entries are no leases: they last for as long as either end sends. All calls block.
 
 use std::collections::HashSet;
 use std::io;
@@ -15,10 +18,10 @@ use std::time::Duration;
 use netlink_packet_netfilter::conntrack::{
     ConntrackAttribute, ConntrackMessage, IPTuple, ProtoTuple, Protocol, Status, Tuple,
 };
-use rtnetlink::packet_core::{DefaultNla, NLM_F_CREATE, Nla};
+use rtnetlink::packet_core::{DefaultNla, NLM_F_CREATE, NLM_F_EXCL, Nla};
 use serde::{Deserialize, Serialize};
 
-use super::conntrack::{Filter, connect, each_entry, has_closed_state, is_unanswered_syn, request};
+use super::conntrack::{Filter, connect, each_entry, is_closed, is_unanswered_syn, request};
 use super::reply_routing::MARK;
 use super::{Range, netlink};
 
@@ -31,7 +34,7 @@ const LEASE_MAX_S: u8 = 30;
 /// The daemon keeps a lease this much longer than its translation lasts, because a packet may prolong that before the next renewal.
 const LEASE_MARGIN_S: u8 = 8;
 
-/// The most flows of one container that a move carries. Each adds some microseconds to the downtime.
+/// The most flows of one container that a move carries, of its own and of its clients'. Each adds some microseconds to the downtime.
 pub const FLOWS_MAX: usize = 4096;
 
 /// The bit of a connection's mark that identifies a lease.
@@ -47,7 +50,7 @@ const ICMP_CODE: u16 = 6;
 pub const ECHO: u8 = 8;
 pub const ECHO_REPLY: u8 = 0;
 
-/// A flow that a container has begun. For ICMP, both ports are the echo's identifier.
+/// A flow between a container and its peer, as the container sees it. For ICMP, both ports are the echo's identifier.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Flow {
     pub protocol: u8,
@@ -62,42 +65,90 @@ pub struct Lease {
     pub seconds: u8,
 }
 
-/// The site that masquerades a flow.
-#[derive(Clone, Copy, PartialEq)]
-enum Exit {
-    Here,
-    Elsewhere,
+/// The conntrack entry of an open flow.
+struct Entry {
+    /// The flow, if a container has begun it.
+    begun: Option<Flow>,
+    /// The flow, if a container answers it.
+    answered: Option<Flow>,
+    status: Status,
+    mark: u32,
+    /// The time until it expires, and the margin of a lease.
+    seconds: u8,
+}
+
+impl Entry {
+    fn is_masqueraded(&self) -> bool {
+        self.status.contains(Status::SrcNat) && !self.status.contains(Status::DstNat)
+    }
+
+    const fn is_leased(&self) -> bool {
+        self.mark & LEASED != 0
+    }
+
+    fn lease(&self, flow: Option<Flow>) -> Option<Lease> {
+        Some(Lease { flow: flow?, seconds: self.seconds })
+    }
+
+    /// The flow of a client outside the mesh's range.
+    fn served(&self, range: Range) -> Option<Flow> {
+        self.answered.filter(|flow| range.admits(*flow.container.ip()) && flow.has_peer_outside(range))
+    }
 }
 
 /// The open flows that this site masquerades, TCP's too, the longest-lived first.
 pub fn masqueraded() -> io::Result<Vec<Lease>> {
-    list(Filter::Attributes(vec![ConntrackAttribute::CtaStatus(Status::SrcNat)]), &[Exit::Here])
+    let filter = Filter::Attributes(vec![ConntrackAttribute::CtaStatus(Status::SrcNat)]);
+    list(filter, |entry| entry.lease(entry.begun).filter(|_| entry.is_masqueraded()))
 }
 
 /// The flows whose entries here are leases.
 pub fn leased() -> io::Result<Vec<Lease>> {
     let mask = ConntrackAttribute::Other(DefaultNla::new(MARK_MASK, LEASED.to_be_bytes().to_vec()));
-    list(Filter::Attributes(vec![ConntrackAttribute::CtaMark(LEASED), mask]), &[Exit::Elsewhere])
+    let filter = Filter::Attributes(vec![ConntrackAttribute::CtaMark(LEASED), mask]);
+    list(filter, |entry| entry.lease(entry.begun).filter(|_| entry.is_leased()))
 }
 
-/// The flows that the target of a container's move must know.
-pub fn of(container: Ipv4Addr) -> io::Result<Vec<Lease>> {
-    let all = list(Filter::Source(container.into()), &[Exit::Here, Exit::Elsewhere])?.into_iter();
-    Ok(all.filter(|lease| lease.flow.is_leased_by(container)).take(FLOWS_MAX).collect())
+/// The open TCP and UDP flows of the clients that enter the mesh at this site, the longest-lived first.
+pub fn entered(range: Range) -> io::Result<Vec<Lease>> {
+    list(Filter::Attributes(Vec::new()), |entry| entry.lease(entry.served(range)).filter(|_| entry.mark & MARK == 0))
 }
 
-/// Creates the entries for an arriving container's flows, except for those that began here. The list comes from another site.
+/// The flows that the target of a container's move must know. Those of its clients come last, and are [reversed](Flow::reversed):
+/// a target of 0.4.0 ignores them then.
+pub fn of(range: Range, container: Ipv4Addr) -> io::Result<Vec<Lease>> {
+    let own = |lease: &Lease| lease.flow.is_leased_by(container);
+    let mut begun = list(Filter::Source(container.into()), |entry| {
+        entry.lease(entry.begun).filter(|lease| own(lease) && (entry.is_masqueraded() || entry.is_leased()))
+    })?;
+    begun.truncate(FLOWS_MAX);
+    let served = list(Filter::Server(container.into()), |entry| entry.lease(entry.served(range)).filter(own))?;
+    begun.extend(served.iter().take(FLOWS_MAX).map(|lease| Lease { flow: lease.flow.reversed(), ..*lease }));
+    Ok(begun)
+}
+
+/// Creates the entries for an arriving container's flows, except for those that began or entered here. The list comes from another
+/// site.
 pub fn adopt(range: Range, container: Ipv4Addr, leases: &[Lease]) -> io::Result<()> {
     let kernel = connect()?;
+    let is_wanted = |flow: Flow| flow.is_leased_by(container) && flow.has_peer_outside(range);
+    let create = |flow: Flow, timeout: ConntrackAttribute, mark: u32| {
+        let entry = vec![flow.original(), flow.reply(), timeout, ConntrackAttribute::CtaMark(mark)];
+        // The kernel refuses it if either direction has an entry, such as that of a port here.
+        netlink::send(&kernel, request(ConntrackMessage::New(entry)), NLM_F_CREATE | NLM_F_EXCL)
+    };
+    let mut served = leases.iter().filter(|lease| is_wanted(lease.flow.reversed())).take(FLOWS_MAX);
+    served.try_for_each(|lease| create(lease.flow, ConntrackAttribute::CtaTimeout(lease.seconds.into()), MARK))?;
+
+    let begun: Vec<_> = leases.iter().filter(|lease| is_wanted(lease.flow)).take(FLOWS_MAX).collect();
+    if begun.is_empty() {
+        return Ok(());
+    }
     let own: HashSet<_> = masqueraded()?.iter().map(|lease| lease.flow).collect();
-    let is_wanted =
-        |flow: Flow| flow.is_leased_by(container) && !range.holds((*flow.peer.ip()).into()) && !own.contains(&flow);
-    leases.iter().take(FLOWS_MAX).filter(|lease| is_wanted(lease.flow)).try_for_each(|lease| {
+    begun.into_iter().filter(|lease| !own.contains(&lease.flow)).try_for_each(|lease| {
         // An earlier stay of the container, or an answer that has overtaken it, may have left an entry.
         netlink::send(&kernel, request(ConntrackMessage::Delete(vec![lease.flow.original()])), 0)?;
-        let mark = ConntrackAttribute::CtaMark(MARK | LEASED);
-        let entry = vec![lease.flow.original(), lease.flow.reply(), lease.timeout(), mark];
-        netlink::send(&kernel, request(ConntrackMessage::New(entry)), NLM_F_CREATE)
+        create(lease.flow, lease.timeout(), MARK | LEASED)
     })
 }
 
@@ -117,26 +168,26 @@ pub fn end(flows: &[Flow]) -> io::Result<()> {
         .try_for_each(|flow| netlink::send(&kernel, request(ConntrackMessage::Delete(vec![flow.original()])), 0))
 }
 
-/// The open flows with these exits, whose destination is not translated. An unanswered SYN is no flow yet: the container repeats it
+/// What `select` makes of the entries of open flows, the longest-lived first. An unanswered SYN is no flow yet: a container repeats it
 /// at its next site, which masquerades it anew.
-fn list(filter: Filter, wanted: &[Exit]) -> io::Result<Vec<Lease>> {
+fn list(filter: Filter, select: impl Fn(&Entry) -> Option<Lease>) -> io::Result<Vec<Lease>> {
     let mut found = Vec::new();
     each_entry(filter, |attributes| {
-        let (mut flow, mut left_s, mut exit) = (None, 0, None);
+        let mut entry = Entry { begun: None, answered: None, status: Status::empty(), mark: 0, seconds: 0 };
         for attribute in attributes {
             match attribute {
-                _ if is_unanswered_syn(&attribute) => return,
-                ConntrackAttribute::CtaTupleOrig(tuple) => flow = Flow::parse(&tuple),
-                ConntrackAttribute::CtaTimeout(seconds) => left_s = u8::try_from(seconds).unwrap_or(u8::MAX),
-                ConntrackAttribute::CtaStatus(its) if its.contains(Status::DstNat) => return,
-                ConntrackAttribute::CtaStatus(its) if its.contains(Status::SrcNat) => exit = Some(Exit::Here),
-                ConntrackAttribute::CtaMark(mark) if mark & LEASED != 0 => exit = Some(Exit::Elsewhere),
-                ConntrackAttribute::CtaProtoInfo(parts) if parts.iter().any(has_closed_state) => return,
+                _ if is_unanswered_syn(&attribute) || is_closed(&attribute) => return,
+                ConntrackAttribute::CtaTupleOrig(tuple) => entry.begun = Flow::parse(&tuple),
+                ConntrackAttribute::CtaTupleReply(tuple) => entry.answered = Flow::parse(&tuple),
+                ConntrackAttribute::CtaTimeout(left_s) => {
+                    entry.seconds = u8::try_from(left_s).unwrap_or(u8::MAX).saturating_add(LEASE_MARGIN_S);
+                }
+                ConntrackAttribute::CtaStatus(status) => entry.status = status,
+                ConntrackAttribute::CtaMark(mark) => entry.mark = mark,
                 _ => {}
             }
         }
-        let flow = flow.filter(|_| exit.is_some_and(|exit| wanted.contains(&exit)));
-        found.extend(flow.map(|flow| Lease { flow, seconds: left_s.saturating_add(LEASE_MARGIN_S) }));
+        found.extend(select(&entry));
     })?;
     found.sort_by_key(|lease| std::cmp::Reverse(lease.seconds));
     Ok(found)
@@ -162,6 +213,15 @@ impl Flow {
 
     fn is_leased_by(self, container: Ipv4Addr) -> bool {
         *self.container.ip() == container && self.needs_lease()
+    }
+
+    fn has_peer_outside(self, range: Range) -> bool {
+        !range.holds((*self.peer.ip()).into())
+    }
+
+    /// The flow with its ends exchanged. That of a client is then in the direction in which it began.
+    const fn reversed(self) -> Self {
+        Self { container: self.peer, peer: self.container, ..self }
     }
 
     fn parse(tuple: &[Tuple]) -> Option<Self> {
@@ -256,7 +316,7 @@ mod tests {
                 let seen = exchange(&socket);
                 assert_eq!(seen.ip(), IpAddr::from([192, 0, 2, 1]));
 
-                let leases = of(CONTAINER).unwrap();
+                let leases = of(RANGE, CONTAINER).unwrap();
                 assert_eq!(leases.len(), 1, "{leases:?}");
                 ip("link del k0");
                 routes.set(Address(CONTAINER), NextHop::Tunnel).await.unwrap();

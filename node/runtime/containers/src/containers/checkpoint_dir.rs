@@ -6,7 +6,7 @@
 //! along          prefetched pages: those that are likely to be touched first
 //! connections    TCP connections without a descriptor, and pending errors
 //! carried.json   the kernel state that CRIU loses
-//! flows.json     the UDP and ICMP flows to the outside, if there are any
+//! flows.json     the UDP and ICMP flows with the outside, if there are any
 //! files-0        the last changes of the writable layer
 //! files-N        the last changes of the Nth volume
 //! tmpfs.json     the mount points of the tmpfs mounts that are not in the images

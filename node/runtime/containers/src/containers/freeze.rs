@@ -10,7 +10,7 @@ use godwit_checkpoint::inventory::{
 };
 use godwit_checkpoint::pages::prefetch::MissingPages;
 use godwit_checkpoint::precopy;
-use godwit_dataplane::{NextHop, mute, outbound, syn_hold};
+use godwit_dataplane::{NextHop, Range, mute, outbound, syn_hold};
 use godwit_oci::external::left_out;
 use godwit_oci::synced::SyncedTmpfs;
 use godwit_options::error::chain;
@@ -113,6 +113,7 @@ pub(super) struct Unsent {
 pub(super) struct DumpJob {
     prepared: PreparedDump,
     pub init: Init,
+    range: Range,
     address: Address,
     databases: Databases,
     pub backlogs: UnixBacklogs,
@@ -165,7 +166,7 @@ impl Freeze<'_> {
         let work_dir = self.containers.work_dir(self.deploy.container);
         let (found, dir, terms, address) = (self.found.clone(), self.dir.clone(), self.terms, self.deploy.address);
         let synced: Vec<String> = self.mounts.iter().map(SyncedTmpfs::external).collect();
-        let run = self.containers.config.run.clone();
+        let (run, range) = (self.containers.config.run.clone(), self.containers.config.range);
         on_thread(move || {
             checkpoint_dir::begin(&dir)?;
             check_space(&dir)?;
@@ -189,6 +190,7 @@ impl Freeze<'_> {
             Ok(DumpJob {
                 prepared,
                 init,
+                range,
                 address,
                 databases,
                 backlogs,
@@ -337,6 +339,7 @@ impl DumpJob {
         let Self {
             mut prepared,
             init,
+            range,
             address,
             mut databases,
             backlogs,
@@ -349,7 +352,7 @@ impl DumpJob {
             dir,
         } = self;
         backlogs.drain();
-        let listing = std::thread::spawn(move || outbound::of(address.0));
+        let listing = std::thread::spawn(move || outbound::of(range, address.0));
         if !inotify.is_empty() {
             prepared.freeze()?;
             preflight::refuse_losses(inotify.losses(), terms)?;
