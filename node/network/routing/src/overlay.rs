@@ -21,12 +21,12 @@
 //! any time, and a member that spoofs its packets looks the same until the client sends again.
 
 mod attempts;
-mod entered;
 mod notice;
-mod recent;
+mod return_paths;
 
 use std::collections::{HashMap, HashSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use std::{fmt, io};
@@ -41,6 +41,7 @@ use godwit_net::{Endpoint, PACKET_BYTES_MAX, PeerStream, Protocol, Refusal, Refu
 use godwit_protocol::{Address, SiteId};
 pub use notice::return_path_notice;
 use parking_lot::{Mutex, MutexGuard};
+use return_paths::ReturnPaths;
 use tokio::sync::{Notify, mpsc};
 use tokio_util::codec::FramedRead;
 use tracing::debug;
@@ -50,6 +51,9 @@ const AT_ONCE: usize = 128;
 
 /// The number of former sites that are remembered for each container.
 const FORMER_MAX: usize = 4;
+
+/// A container's clients are looked for in this many listings after their last sign: a packet may come while one is under way.
+const LISTINGS: u8 = 2;
 
 /// Retries, 1 ms apart, of a packet's source check. A packet may overtake the block or attachment that validates its source.
 const LOOKS: u32 = 250;
@@ -61,8 +65,8 @@ const RETRY_COOLDOWN: Duration = Duration::from_secs(5);
 #[derive(Clone)]
 pub struct Packets {
     places: Arc<Mutex<Places>>,
-    /// The overlay's two ends. Tests have none.
-    ends: Option<(Tunnel, Endpoint)>,
+    /// Tests have none.
+    tunnel: Option<Tunnel>,
 }
 
 impl fmt::Debug for Packets {
@@ -72,20 +76,19 @@ impl fmt::Debug for Packets {
 }
 
 impl Packets {
-    /// Starts forwarding packets between the tunnel device and other sites. Call it once for each endpoint.
+    /// Forwarding tables without containers. The return paths are those that the last process has left in the run directory.
     #[must_use]
-    pub fn start(
-        net: &Endpoint,
-        range: Range,
-        tunnel: &Tunnel,
-        leaving: mpsc::Receiver<Vec<u8>>,
-        vehicles: Gateway,
-    ) -> Self {
-        let places = Arc::new(Mutex::new(Places::new(net.site(), range)));
-        let packets = Self { places, ends: Some((tunnel.clone(), net.clone())) };
-        tokio::spawn(packets.clone().carry(net.clone(), leaving, vehicles.clone()));
-        tokio::spawn(packets.clone().keep_flows(net.clone()));
-        let (served, tunnel, refusals) = (packets.clone(), tunnel.clone(), net.refusals());
+    pub fn new(me: SiteId, range: Range, tunnel: &Tunnel, run: &Path) -> Self {
+        let places = Places { return_paths: ReturnPaths::open(run.join(return_paths::FILE)), ..Places::new(me, range) };
+        Self { places: Arc::new(Mutex::new(places)), tunnel: Some(tunnel.clone()) }
+    }
+
+    /// Starts forwarding packets between the tunnel device and other sites. Call it once, when the tables have the ledger's
+    /// containers: the packets that have waited for this process would be dropped before.
+    pub fn start(&self, net: &Endpoint, tunnel: &Tunnel, leaving: mpsc::Receiver<Vec<u8>>, vehicles: Gateway) {
+        tokio::spawn(self.clone().carry(net.clone(), leaving, vehicles.clone()));
+        tokio::spawn(self.clone().keep_flows(net.clone()));
+        let (served, tunnel, refusals) = (self.clone(), tunnel.clone(), net.refusals());
         net.serve(Protocol::Packet, move |site, stream| {
             let (packets, tunnel, refusals) = (served.clone(), tunnel.clone(), refusals.clone());
             let vehicles = vehicles.clone();
@@ -95,7 +98,6 @@ impl Packets {
                 }
             }
         });
-        packets
     }
 
     /// Records the site at which a container runs or is arriving.
@@ -107,13 +109,10 @@ impl Packets {
         self.places().begin_attempt(address.0, source, winner);
     }
 
-    /// Delivers the packets that came ahead of a container, if it is here now, and announces the connections that have entered here.
+    /// Delivers the packets that came ahead of a container, if it is here now.
     pub(crate) fn end_attempt(&self, address: Address) {
-        let (ahead, entered) = self.places().end_attempt(address.0);
-        let Some((tunnel, net)) = &self.ends else { return };
-        if !entered.is_empty() {
-            tokio::spawn(self.clone().announce(net.clone(), address.0, entered));
-        }
+        let ahead = self.places().end_attempt(address.0);
+        let Some(tunnel) = &self.tunnel else { return };
         if !ahead.is_empty() {
             let mut entrance = tunnel.entrance();
             tokio::spawn(async move {
@@ -225,7 +224,7 @@ impl Packets {
 impl Packets {
     /// Forwarding tables without a tunnel or an endpoint, for tests.
     pub fn idle(me: SiteId, range: Range) -> Self {
-        Self { places: Arc::new(Mutex::new(Places::new(me, range))), ends: None }
+        Self { places: Arc::new(Mutex::new(Places::new(me, range))), tunnel: None }
     }
 
     /// The container's previous site, which gets its replies on connections without a known return path.
@@ -252,6 +251,8 @@ struct Place {
     before: Option<SiteId>,
     /// The sites that the container has left, the newest first.
     former: [Option<SiteId>; FORMER_MAX],
+    /// The number of further listings in which this site looks for the container's clients. Each of their packets resets it.
+    listings: u8,
 }
 
 /// The forwarding tables: the location of each container, and the return path of each tunnelled connection.
@@ -264,12 +265,12 @@ struct Places {
     /// The containers' attempts that are early, or that this site has won.
     attempts: HashMap<Ipv4Addr, attempts::Attempt>,
     /// Return paths: the site for a container's reply, by the reply's header.
-    return_paths: recent::Recent<SiteId>,
+    return_paths: ReturnPaths,
     /// The last IPv4 datagram that left in fragments, and its return path. Only its first fragment had the ports of its flow.
     fragmented: Option<(Datagram, SiteId)>,
     /// The containers at other sites that have flows which this site masquerades.
     masqueraded: HashSet<Ipv4Addr>,
-    /// Signals that one of those has moved on, or that a container has left this site.
+    /// Signals that a container has left this site, or has moved on with flows that pass this site.
     moved: Arc<Notify>,
     /// Signals that a container is being restored here.
     arriving: Arc<Notify>,
@@ -288,8 +289,12 @@ impl Places {
     }
 
     fn container_at(&mut self, address: Ipv4Addr, site: SiteId) {
-        let place =
-            self.containers.entry(address).or_insert(Place { at: site, before: None, former: [None; FORMER_MAX] });
+        let place = self.containers.entry(address).or_insert(Place {
+            at: site,
+            before: None,
+            former: [None; FORMER_MAX],
+            listings: LISTINGS,
+        });
         if place.at != site && !place.former.contains(&Some(place.at)) {
             place.former.rotate_right(1);
             place.former[0] = Some(place.at);
@@ -297,7 +302,9 @@ impl Places {
         if site == self.me && place.at != site {
             place.before = Some(place.at);
             self.arriving.notify_one();
-        } else if place.at != site && (place.at == self.me || self.masqueraded.contains(&address)) {
+        } else if place.at != site && (place.at == self.me || place.listings > 0 || self.masqueraded.contains(&address))
+        {
+            place.listings = LISTINGS;
             self.moved.notify_one();
         }
         place.at = site;
@@ -307,16 +314,18 @@ impl Places {
         let places = self.containers.values_mut().flat_map(|place| {
             [Some(&mut place.at), place.before.as_mut()].into_iter().chain(place.former.iter_mut().map(Option::as_mut))
         });
-        let ways = self.return_paths.values_mut();
-        places.flatten().chain(ways).filter(|site| **site == old).for_each(|site| *site = new);
+        places.flatten().filter(|site| **site == old).for_each(|site| *site = new);
+        self.return_paths.rename(old, new);
     }
 
     fn onward(&mut self, packet: &[u8]) -> Onward {
         let Some(header) = Header::of(packet) else { return Onward::Nowhere };
-        if let Some(&Place { at, .. }) = self.container(header.to) {
-            if at != self.me {
-                self.note_entry(header, packet);
-                return Onward::To(at);
+        if let Some(place) = self.range.to_ipv4(header.to).and_then(|address| self.containers.get_mut(&address)) {
+            if place.at != self.me {
+                if !self.range.holds(header.from) {
+                    place.listings = LISTINGS;
+                }
+                return Onward::To(place.at);
             }
             // The packet entered the tunnel before the container arrived. Its source sends it ahead again.
             let arrival = self.attempt(header.to).filter(|attempt| attempt.winner == self.me);
@@ -437,7 +446,7 @@ const UDP: u8 = 17;
 mod tests {
     use proptest::prelude::*;
 
-    use super::recent::CONNECTIONS_MAX;
+    use super::return_paths::CONNECTIONS_MAX;
     use super::*;
     use crate::tests::RANGE;
 
@@ -493,30 +502,9 @@ mod tests {
             places.begin_attempt(THERE, OTHER, ME);
             assert!(places.take_ahead(header, OTHER, &ahead) && !places.take_ahead(header, GATEWAY, &ahead));
             places.container_at(THERE, if arrives { ME } else { OTHER });
-            assert_eq!(places.end_attempt(THERE).0.len(), usize::from(arrives));
+            assert_eq!(places.end_attempt(THERE).len(), usize::from(arrives));
         }
         assert!(!places.take_ahead(header, OTHER, &ahead));
-    }
-
-    #[test]
-    fn a_third_site_announces_the_open_connections_that_it_has_tunnelled_during_an_attempt() {
-        let mut places = places();
-        let mut entered = |source, winner| {
-            places.onward(&packet(CLIENT, THERE, [9, 80]));
-            places.begin_attempt(THERE, source, winner);
-            // An idle connection, a closed one, a reset one, and one that reuses its port.
-            for (port, flags) in [(1, 0x10), (2, 0x11), (2, 0x10), (3, 0x04), (4, 0x11), (4, 0x02)] {
-                let mut segment = packet(CLIENT, THERE, [port, 80]);
-                segment[33] = flags;
-                places.onward(&segment);
-            }
-            places.onward(&packet(HERE, THERE, [5, 80]));
-            let mut ports: Vec<_> = places.end_attempt(THERE).1.iter().map(|header| header.ports[0]).collect();
-            ports.sort_unstable();
-            ports
-        };
-        assert_eq!(entered(OTHER, GATEWAY), [1, 4]);
-        assert!(entered(ME, OTHER).is_empty() && entered(OTHER, ME).is_empty());
     }
 
     #[test]

@@ -7,7 +7,6 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use godwit_protocol::SiteId;
 
-use super::entered::Entered;
 use super::{Header, Places};
 
 /// The most packets that wait for one container, and their bytes: as much as the source holds.
@@ -19,7 +18,6 @@ const BYTES_MAX: usize = 4 << 20;
 pub(super) struct Attempt {
     pub source: SiteId,
     pub winner: SiteId,
-    pub entered: Entered,
     ahead: Vec<Vec<u8>>,
     bytes: usize,
 }
@@ -30,15 +28,13 @@ impl Places {
     }
 
     pub(super) fn begin_attempt(&mut self, address: Ipv4Addr, source: SiteId, winner: SiteId) {
-        self.attempts
-            .insert(address, Attempt { source, winner, entered: Entered::default(), ahead: Vec::new(), bytes: 0 });
+        self.attempts.insert(address, Attempt { source, winner, ahead: Vec::new(), bytes: 0 });
     }
 
-    /// Returns the packets that came ahead of a container which is here now, and the open connections that have entered at this site.
-    pub(super) fn end_attempt(&mut self, address: Ipv4Addr) -> (Vec<Vec<u8>>, Vec<Header>) {
+    /// Returns the packets that came ahead of a container which is here now.
+    pub(super) fn end_attempt(&mut self, address: Ipv4Addr) -> Vec<Vec<u8>> {
         let is_here = self.containers.get(&address).is_some_and(|place| place.at == self.me);
-        let Some(attempt) = self.attempts.remove(&address) else { return Default::default() };
-        (if is_here { attempt.ahead } else { Vec::new() }, attempt.entered.still_open())
+        self.attempts.remove(&address).filter(|_| is_here).map(|attempt| attempt.ahead).unwrap_or_default()
     }
 
     /// Takes a packet that `site` has sent ahead of its container. Returns whether it is one.

@@ -2,9 +2,12 @@
 //!
 //! A notice is an IPv4 header without a time to live, and two ports. For UDP and ICMP, its identification is the flow's
 //! [lease](outbound) in seconds. TCP over IPv6 has notices too: a header without a hop limit, and two ports.
+//!
+//! A site sends one for each flow that it masquerades or whose client enters there, to the container's owner. Without them a
+//! container that sends first after a move would depend on the site that it has left.
 
 use std::collections::HashMap;
-use std::net::{IpAddr, SocketAddrV4};
+use std::net::SocketAddrV4;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -12,16 +15,23 @@ use godwit_dataplane::outbound::{self, FLOWS_MAX, Flow, Lease, RENEWAL};
 use godwit_net::Endpoint;
 use godwit_protocol::SiteId;
 use tokio::task::spawn_blocking;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tracing::debug;
 
-use super::{Header, Packets, Places, TCP};
+use super::return_paths::CONNECTIONS_MAX;
+use super::{LISTINGS, Packets, Places, TCP};
 
 /// The first pause between notices after a move. The packets that the container's last site has held make that one the return path.
-pub(super) const SOON: Duration = Duration::from_millis(250);
+const SOON: Duration = Duration::from_millis(250);
 
 /// The wait after an arrival. A listing walks the kernel's whole table, which would take a core from the restore for 20 ms.
 const AFTER_ARRIVAL: Duration = Duration::from_secs(1);
+
+/// The interval at which clients' flows are announced again. A busy container's owner forgets the return paths of idle ones.
+const REMINDER: Duration = Duration::from_secs(60);
+
+/// Notices share a queue with the containers' packets, so they are sent in bursts of this size, 10 ms apart.
+const BURST: usize = 1024;
 
 /// The start of a notice over IPv6.
 const IPV6_HEAD: [u8; 8] = [0x60, 0, 0, 0, 0, 4, TCP, 0];
@@ -29,19 +39,6 @@ const IPV6_HEAD: [u8; 8] = [0x60, 0, 0, 0, 0, 4, TCP, 0];
 /// The notice for a client's TCP connection to a container.
 pub fn return_path_notice(client: SocketAddrV4, server: SocketAddrV4) -> Vec<u8> {
     encode(Lease { flow: Flow { protocol: TCP, container: server, peer: client }, seconds: 0 })
-}
-
-/// The notice for the connection of a client's segment. `None` if its addresses are of different families.
-pub(super) fn tcp_notice(Header { from, to, ports, .. }: Header) -> Option<Vec<u8>> {
-    match (from, to) {
-        (IpAddr::V4(from), IpAddr::V4(to)) => {
-            Some(return_path_notice(SocketAddrV4::new(from, ports[0]), SocketAddrV4::new(to, ports[1])))
-        }
-        (IpAddr::V6(from), IpAddr::V6(to)) => {
-            Some([&IPV6_HEAD[..], &from.octets(), &to.octets(), ports.map(u16::to_be_bytes).as_flattened()].concat())
-        }
-        _ => None,
-    }
 }
 
 pub(super) fn is_ipv6(packet: &[u8]) -> bool {
@@ -69,6 +66,17 @@ fn end_of(lease: Lease) -> Instant {
     Instant::now() + Duration::from_secs(lease.term_s().into())
 }
 
+async fn send(net: &Endpoint, notices: Vec<(SiteId, Lease)>) {
+    for (index, burst) in notices.chunks(BURST).enumerate() {
+        if index > 0 {
+            sleep(Duration::from_millis(10)).await;
+        }
+        for (owner, lease) in burst {
+            drop(net.send_packet(*owner, encode(*lease)));
+        }
+    }
+}
+
 impl Packets {
     /// Renews the leases in received notices. A flow that has begun anew at this site has none.
     pub(super) async fn renew(&self, mut leases: Vec<Lease>) {
@@ -80,19 +88,28 @@ impl Packets {
         }
     }
 
-    /// Tells the owners of containers that have left which of their flows this site masquerades, and ends this site's leases that
-    /// have run out: after each move, and periodically.
+    /// Tells the owners of containers at other sites which of their flows pass this site, and ends this site's leases that have run
+    /// out: after each move, and periodically.
     pub(super) async fn keep_flows(self, net: Endpoint) {
-        let mut pause = SOON;
+        let (mut pause, mut reminded, range) = (SOON, Instant::now(), self.places().range);
         loop {
             let is_idle = pause == RENEWAL && !self.places().may_have_flows();
-            let has_moved = self.await_move(if is_idle { Duration::MAX } else { pause }).await;
+            let has_moved = self.await_move(if is_idle { REMINDER } else { pause }).await;
             pause = if has_moved { SOON } else { (pause * 4).min(RENEWAL) };
+            if pause < RENEWAL || reminded.elapsed() >= REMINDER {
+                reminded = Instant::now();
+                let may_have_clients = self.places().begin_listing();
+                if may_have_clients && let Ok(Ok(flows)) = spawn_blocking(move || outbound::entered(range)).await {
+                    let notices = self.places().owners_of_entered(flows);
+                    send(&net, notices).await;
+                }
+            }
+            if is_idle && !has_moved {
+                continue;
+            }
             let Ok(Ok(leases)) = spawn_blocking(outbound::masqueraded).await else { continue };
             let notices = self.places().owners_of(leases);
-            for (owner, lease) in notices {
-                drop(net.send_packet(owner, encode(lease)));
-            }
+            send(&net, notices).await;
             let Ok(Ok(leases)) = spawn_blocking(outbound::leased).await else { continue };
             let due = self.places().run_out(&leases);
             drop(spawn_blocking(move || outbound::end(&due)).await);
@@ -129,6 +146,28 @@ impl Places {
         due.into_keys().collect()
     }
 
+    /// Counts a listing of clients' flows. Returns whether it can find any of a container at another site.
+    fn begin_listing(&mut self) -> bool {
+        let mut may_have_clients = false;
+        for place in self.containers.values_mut().filter(|place| place.listings > 0) {
+            place.listings -= 1;
+            may_have_clients |= place.at != self.me;
+        }
+        may_have_clients
+    }
+
+    /// Selects the clients' flows to containers at other sites, which are then looked for again.
+    fn owners_of_entered(&mut self, flows: Vec<Lease>) -> Vec<(SiteId, Lease)> {
+        let with_owner = |lease: Lease| {
+            let place = self.containers.get_mut(lease.flow.container.ip()).filter(|place| place.at != self.me)?;
+            place.listings = LISTINGS;
+            Some((place.at, lease))
+        };
+        let mut found: Vec<_> = flows.into_iter().filter_map(with_owner).collect();
+        found.truncate(CONNECTIONS_MAX / 2);
+        found
+    }
+
     /// Selects the flows of containers at other sites, and remembers those containers.
     fn owners_of(&mut self, leases: Vec<Lease>) -> Vec<(SiteId, Lease)> {
         let mut counts = HashMap::new();
@@ -152,17 +191,42 @@ mod tests {
     use futures::FutureExt;
 
     use super::*;
+    use crate::overlay::{Header, UDP};
     use crate::tests::RANGE;
 
+    fn lease(protocol: u8) -> Lease {
+        let [container, peer] = ["10.50.0.2:80", "192.0.2.9:40000"].map(|end| end.parse().unwrap());
+        Lease { flow: Flow { protocol, container, peer }, seconds: 0 }
+    }
+
     #[test]
-    fn a_notice_has_the_header_of_its_connection() {
-        for ends in [["192.0.2.9", "10.50.0.2"], ["2001:db8::9", "fd00::2"]] {
-            let [from, to] = ends.map(|address| address.parse().unwrap());
-            let header = Header { from, to, protocol: TCP, ports: [40_000, 80] };
-            let notice = tcp_notice(header).unwrap();
-            assert_eq!(Header::of(&notice), Some(header));
-            assert_eq!((parse(&notice).is_some(), is_ipv6(&notice)), (to.is_ipv4(), to.is_ipv6()));
+    fn a_notice_has_the_header_of_its_flow() {
+        for protocol in [TCP, UDP] {
+            let (lease, notice) = (lease(protocol), encode(lease(protocol)));
+            let (from, to) = ((*lease.flow.peer.ip()).into(), (*lease.flow.container.ip()).into());
+            assert_eq!(Header::of(&notice), Some(Header { from, to, protocol, ports: [40_000, 80] }));
+            assert_eq!(parse(&notice), Some(lease));
         }
+    }
+
+    #[tokio::test]
+    async fn a_move_between_other_sites_is_followed_by_notices_for_as_long_as_clients_enter_here() {
+        let (first, next, address) = (SiteId([2; 32]), SiteId([3; 32]), Ipv4Addr::new(10, 50, 0, 2));
+        let packets = Packets::idle(SiteId([1; 32]), RANGE);
+        let is_listed_at = |site| {
+            packets.places().container_at(address, site);
+            packets.await_move(Duration::MAX).now_or_never().is_some()
+        };
+        let listings =
+            || std::iter::repeat_with(|| packets.places().begin_listing()).take_while(|is_due| *is_due).count();
+        is_listed_at(first);
+        assert_eq!(listings(), usize::from(LISTINGS), "a client may be older than this process");
+        assert!(!is_listed_at(next));
+        packets.places().onward(&encode(lease(TCP)));
+        assert!(is_listed_at(first));
+        listings();
+        assert_eq!(packets.places().owners_of_entered(vec![lease(UDP)]), [(first, lease(UDP))]);
+        assert!(is_listed_at(next));
     }
 
     #[tokio::test]
