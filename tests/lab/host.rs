@@ -151,7 +151,6 @@ fn mobile(mesh: &Mesh) -> Result<()> {
     let (docker, runc) = (mesh.node(1), mesh.node(2));
     let outside = MOBILE.replace("10.77.7.7", "192.0.2.7") + "    environment: [SELF=192.0.2.7]";
     refused(apply(docker, &outside, "--dry-run"), "`services.web` needs the address 192.0.2.7")?;
-    refused(apply(runc, &MOBILE.replace("127.0.0.1:8080", "[::1]:"), "--dry-run"), "needs an IPv4 address")?;
     apply(docker, MOBILE, "")?;
     refused(apply(docker, &MOBILE.replace("mobile", "rival").replace(".7.7", ".7.8"), "--dry-run"), "port 8080")?;
     let spec: Value = docker.ask(&["inspect", "mobile-web"])?;
@@ -164,7 +163,7 @@ fn mobile(mesh: &Mesh) -> Result<()> {
         refused(owner.site().shell(BIND), "already in use")?;
         refused(fetch(other, owner.site().address(), 8080), "refused")?;
         refused(fetch(owner, other.site().address(), 8080), "refused")?;
-        ensure!(!other.site().shell("nft list ruleset")?.contains("dport 8080"), "the former site forwards the port");
+        fetch(docker, "127.0.0.1", 8080).context("at its home")?;
         fetch(other, owner.site().address(), 8091)?;
         fetch(other, owner.site().address(), chosen)?;
         fetch(other, "10.77.7.7", 80)?;

@@ -19,6 +19,7 @@ mod clocks;
 mod compose;
 mod compose_keys;
 mod compose_networks;
+mod compose_ports;
 mod damage;
 mod dashboard;
 mod defaults;

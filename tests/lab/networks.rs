@@ -77,12 +77,15 @@ fn a_published_port_is_served_by_the_site_that_its_container_has_left() -> Resul
     published.check(&before)?;
     probe.finish()?.is_whole()?;
 
-    // Another container has the port as soon as it wants it, and the first one keeps that of its own site.
-    let load = Load::new("rival", 16).with("--publish", "8080:8080");
-    let (_, rival) = mesh.deploy(source, gateway, &load)?;
-    ensure!(published.count()?.instance == rival.count()?.instance, "the port leads to the one that has left");
+    // Another container does not get the port at its home, but at a site that the first has only passed.
+    let (load, passed) = (Load::new("rival", 16).with("--publish", "8080:8080"), mesh.node(2));
+    let refusal = mesh.deploy(source, gateway, &load).err().context("the home's port was taken over")?;
+    ensure!(format!("{refusal:#}").contains("shop has the port 8080/tcp at s1"), "{refusal:#}");
+    let (_, rival) = mesh.deploy(passed, gateway, &load)?;
+    let answer = Workload::published_at(passed.site())?.count()?;
+    ensure!(answer.instance == rival.count()?.instance, "the port leads to the one that has left");
     ensure!(Workload::published_at(mesh.node(3).site())?.count()?.instance == before.count.instance);
-    for (node, name) in [(source, "rival"), (mesh.node(3), "shop")] {
+    for (node, name) in [(passed, "rival"), (mesh.node(3), "shop")] {
         node.say(&["rm", "--force", name])?;
     }
     mesh.until("nothing is left of either", LONG, |mesh| inspect::quiet(&mesh.nodes, "nobody"))

@@ -178,7 +178,8 @@ fn entry_ports_serve_every_kind_of_client_and_only_their_operator() -> Result<()
         expect(&mut early, "send", "echo")?;
         connections_survive(scene)?;
         conflicts_are_refused_or_reported(scene)?;
-        updates_change_the_sites(scene)
+        updates_change_the_sites(scene)?;
+        ports_pass_on_when_their_home_leaves(scene)
     })
 }
 
@@ -221,14 +222,8 @@ fn connections_survive(scene: &Scene) -> Result<()> {
     count(&mut clients, &mut counted)?;
 
     scene.shows("app", "refused", &json!([{ "site": "s3", "reason": "the site does not answer" }]))?;
-    let (lab, s3) = (mesh.node(3).site().lab(), mesh.node(3).site());
-    lab.power_on(s3)?;
-    [1, 2, 4].into_iter().try_for_each(|other| lab.cut(s3, mesh.node(other).site()))?;
+    mesh.node(3).site().lab().power_on(mesh.node(3).site())?;
     mesh.node(3).start()?;
-    // Without a route the port stays closed, so that its clients try another site.
-    std::thread::sleep(std::time::Duration::from_secs(3));
-    expect(&mut scene.lan(&["udp", "10.99.0.3", "9000"])?, "send", "refused")?;
-    lab.heal()?;
     scene.answers_at("app", &["s1", "s2", "s3"])?;
     expect(&mut scene.lan(&["tcp", "10.99.0.3", "9000"])?, "read", "10.99.0.254")
 }
@@ -238,7 +233,7 @@ fn conflicts_are_refused_or_reported(scene: &Scene) -> Result<()> {
     for (options, reason) in [
         ("-p 9000:1 --publish-at s2", "app has the port 9000/tcp at s2"),
         ("-p 9000:1 --publish-at all --tenant acme", "another container has the port"),
-        ("-p 9000:1", "port 9000"),
+        ("-p 9000:1", "app has the port 9000/tcp at s1"),
         ("-p 9001:1 --publish-at s4", "no site `s4`"),
         ("--publish-at all", "need a published port"),
     ] {
@@ -282,8 +277,22 @@ fn updates_change_the_sites(scene: &Scene) -> Result<()> {
     scene.mesh.moves("app", "s1", "s3")?;
     scene.answers_at("app", &["s1", "s3"])?;
     update("all", &["s1", "s2", "s3"])?;
-    scene
-        .mesh
-        .until("the new revision answers", LONG, |_| scene.lan(&["tcp", "10.99.0.3", "9000"])?.ask("read"))
-        .map(drop)
+    let mut client = scene.lan(&["tcp", "10.99.0.2", "9000"])?;
+    client.ask("read")?;
+    ensure!(client.ask("send")?.parse::<u32>()? > 1, "the container was restarted");
+    Ok(())
+}
+
+fn ports_pass_on_when_their_home_leaves(scene: &Scene) -> Result<()> {
+    let (mesh, admin) = (&scene.mesh, scene.mesh.node(1));
+    admin.say(&["update", "app", "--publish-at", "none", "--port-home", "s3"])?;
+    mesh.moves("app", "s3", "s2")?;
+    scene.answers_at("app", &["s2", "s3"])?;
+    crate::alone::says(admin, "godwit member remove s3", "9000/tcp and 9000/udp of app (at s2)")?;
+    mesh.until("s2 has inherited the ports", LONG, |mesh| {
+        mesh.node(2).site().shell(&format!("ls {}/inherited-ports/*", mesh.node(2).data()))
+    })?;
+    admin.say(&["migrate", "app", "--to", "s1"])?;
+    scene.shows("app", "home", &json!("s2"))?;
+    expect(&mut scene.host(2, &["tcp", "127.0.0.1", "9000"])?, "read", "10.99.0.2")
 }

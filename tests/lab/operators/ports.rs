@@ -29,7 +29,12 @@ pub fn a_former_port_is_kept_for_its_tenant(lab: &Resolvers) -> Result<()> {
     mesh.node(3).power_cycle()?;
     mesh.until("the site is back", LONG, |mesh| mesh.agree(&mesh.nodes))?;
     lab.expect_refusal("--tenant other --name after-reboot --site s3 -p 9002:8080", "port 9002");
-    lab.deploy(1, "musl", "--tenant acme --name successor --site s3 -p 9003:8080")?;
+    let successor = "--tenant acme --name successor --site s3 -p 9003:8080";
+    lab.expect_refusal(successor, "shop has the port 9003/tcp at s3");
+    lab.expect_refusal("--name own --site s3 -p 9004:8080", "shop has the port 9004/tcp at s3");
+    admin.say(&["update", &shop.container, "--port-home", "s2"])?;
+    mesh.until("all sites know the new home", LONG, |mesh| mesh.agree(&mesh.nodes))?;
+    lab.deploy(1, "musl", successor)?;
     lab.deploy(1, "musl", "--name own --site s3 -p 9004:8080")?;
     ensure!([served_by(lab, 3, 9003)?, served_by(lab, 3, 9004)?] == ["successor", "own"]);
 
