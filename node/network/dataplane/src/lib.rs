@@ -23,8 +23,6 @@ mod cluster;
 pub mod conntrack;
 pub mod dependent;
 pub mod detour;
-mod dialled;
-pub mod entry;
 mod error;
 mod fin_rst_filter;
 pub mod firewall;
@@ -43,9 +41,7 @@ pub mod outbound;
 pub mod outgoing;
 pub mod packet_buffer;
 mod port;
-mod port_forward;
 pub mod ports;
-pub mod publish;
 mod range;
 mod reply_routing;
 pub mod reservation;
@@ -70,7 +66,6 @@ use std::io;
 use std::net::Ipv4Addr;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
-use std::time::Instant;
 
 pub use error::Error;
 pub use firewall::Firewall;
@@ -83,7 +78,6 @@ use outgoing::OutgoingHold;
 use packet_buffer::PacketBuffer;
 pub use packet_buffer::PacketSink;
 pub use port::{Port, Protocol};
-use port_forward::PortForwards;
 pub use range::Range;
 use rtnetlink::packet_route::address::AddressScope;
 use rtnetlink::packet_route::route::{RouteAddress, RouteAttribute, RouteHeader, RouteMessage, RouteType};
@@ -119,14 +113,11 @@ pub struct Routes {
     firewall: Firewall,
     /// The index of the tunnel's device, if there is one.
     tunnel: Option<u32>,
-    forwards: PortForwards,
     buffer: Arc<Mutex<BufferState>>,
     /// None until a container arrives.
     outgoing: Arc<Mutex<Option<OutgoingHold>>>,
     /// For [announcements](arp::announce), if there can be any. To close such a socket takes milliseconds.
     announcer: Arc<nix::Result<OwnedFd>>,
-    /// When each container left this site, while conntrack may know its closed connections; and when this process began to note that.
-    left: Arc<parking_lot::Mutex<(BTreeMap<Address, Instant>, Instant)>>,
 }
 
 /// Where packets wait. One way at a time is set, and its packets given back, before the next.
@@ -171,11 +162,9 @@ impl Routes {
             range,
             firewall: Firewall::new(range),
             tunnel: None,
-            forwards: PortForwards::default(),
             buffer,
             outgoing: Arc::default(),
             announcer,
-            left: Arc::new((BTreeMap::new(), Instant::now()).into()),
         })
     }
 
@@ -192,7 +181,7 @@ impl Routes {
     /// Has packets for other sites go through the tunnel. If there can be none, they are dropped.
     pub async fn with_tunnel(mut self, tunnel: &Tunnel) -> Self {
         match self.open_tunnel(tunnel).await {
-            Ok((device, forwards)) => (self.tunnel, self.forwards) = (Some(device), forwards),
+            Ok(device) => self.tunnel = Some(device),
             Err(error) => {
                 tracing::warn!(%error, "cannot open the tunnel: containers at other sites are unreachable")
             }
@@ -200,57 +189,17 @@ impl Routes {
         self
     }
 
-    async fn open_tunnel(&self, tunnel: &Tunnel) -> Result<(u32, PortForwards), Error> {
+    async fn open_tunnel(&self, tunnel: &Tunnel) -> Result<u32, Error> {
         let device = tunnel.open().map_err(|e| Error::Network(format!("create {}: {e}", tunnel::DEVICE)))?;
         accept_any_source(&self.handle, self.range, tunnel::DEVICE, device).await?;
         self.firewall.set_tunnel(&self.handle, device).await?;
-        Ok((device, PortForwards::find().await?))
+        Ok(device)
     }
 
-    pub fn forwards(&self) -> &PortForwards {
-        &self.forwards
-    }
-
-    /// Forwards the published ports of a container that leaves to its address.
-    pub async fn forward_ports(&self, address: Address, ports: &[Port]) {
-        self.note_left(address);
-        // Without a tunnel replies would not find the way back.
-        if self.tunnel.is_some() {
-            warn_if_failed(address, dialled::install(self.range).await);
-            warn_if_failed(address, self.forwards.open(address, ports, self.range.gateway()).await);
-        }
-    }
-
-    /// Lets local listeners take the ports of a container that has left, once the engine has released them.
-    pub async fn prefer_local_listeners(&self, address: Address, ports: &[Port]) {
-        if self.tunnel.is_some() {
-            warn_if_failed(address, self.forwards.prefer_local_listeners(address, ports).await);
-        }
-    }
-
-    /// Removes the forwards of ports that a container on this site has taken.
-    pub async fn claim_ports(&self, ports: &[Port]) {
-        if let Err(error) = self.forwards.close_ports(ports).await {
-            tracing::warn!(%error, "cannot remove the port forwards of containers that have left");
-        }
-    }
-
-    fn note_left(&self, address: Address) {
-        let (left, _) = &mut *self.left.lock();
-        left.retain(|_, at| at.elapsed() < conntrack::TIME_WAIT);
-        left.insert(address, Instant::now());
-    }
-
-    /// Deletes the conntrack entries of an arriving container's closed connections, unless it has not been here lately.
+    /// Deletes the conntrack entries of an arriving container's closed connections.
     pub async fn forget_closed(&self, address: Address) {
-        let left = {
-            let (left, since) = &*self.left.lock();
-            *left.get(&address).unwrap_or(since)
-        };
-        if left.elapsed() < conntrack::TIME_WAIT {
-            let six = ipv6::is_enabled().then(|| self.range.to_ipv6(address.0).into());
-            conntrack::forget_closed([address.0.into()].into_iter().chain(six).collect()).await;
-        }
+        let six = ipv6::is_enabled().then(|| self.range.to_ipv6(address.0).into());
+        conntrack::forget_closed([address.0.into()].into_iter().chain(six).collect()).await;
     }
 
     /// Holds SYNs for an address, until its next hop is set to anything but [`NextHop::Nowhere`]. Other packets pass. Without this,
@@ -368,9 +317,6 @@ impl Routes {
             tracing::debug!(%address, packets, dropped, "network.released");
         }
         tracing::debug!(%address, ?next_hop, "network.route");
-        if next_hop == NextHop::Here {
-            warn_if_failed(address, self.forwards.close(address).await);
-        }
         if next_hop == NextHop::Tunnel {
             self.answer_for(address);
         }

@@ -1,12 +1,9 @@
 //! A published port, and the addresses at which a site has it.
 
-use std::io;
-use std::net::{IpAddr, Ipv4Addr, TcpListener, UdpSocket};
+use std::net::IpAddr;
 
 use godwit_options::{NetworkOptions, port_key};
 use serde::{Deserialize, Serialize};
-
-use crate::Error;
 
 /// A published port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -34,33 +31,9 @@ impl Port {
         network.port_addresses.get(&self.key()).map_or(vec![None], |only| only.iter().copied().map(Some).collect())
     }
 
-    /// Whether it is port 53 at all addresses. No socket can have that, because the site's DNS server has the gateway's.
-    pub fn overlaps_resolver(&self, network: &NetworkOptions) -> bool {
-        self.site == godwit_dns::PORT && self.addresses(network) == [None]
-    }
-
-    /// The addresses at which a socket reserves it.
-    pub(crate) fn socket_addresses(&self, network: &NetworkOptions) -> Vec<Option<IpAddr>> {
-        if self.overlaps_resolver(network) { vec![Some([127, 0, 0, 1].into())] } else { self.addresses(network) }
-    }
-
-    /// Whether nothing listens there on this site.
-    pub fn check_free(&self, network: &NetworkOptions) -> Result<(), Error> {
-        self.socket_addresses(network).into_iter().try_for_each(|address| {
-            let address = address.unwrap_or(Ipv4Addr::UNSPECIFIED.into());
-            let free = match self.protocol {
-                Protocol::Tcp => TcpListener::bind((address, self.site)).map(drop),
-                Protocol::Udp => UdpSocket::bind((address, self.site)).map(drop),
-            };
-            match free.map_err(|error| error.kind()) {
-                Err(io::ErrorKind::AddrInUse) => Err(Error::PortTaken(self.site)),
-                Err(io::ErrorKind::AddrNotAvailable) => Err(Error::Unsupported(format!(
-                    "the site has no address {address} for port {}; name one of its own, or none",
-                    self.site
-                ))),
-                _ => Ok(()),
-            }
-        })
+    /// The addresses to which it is limited; empty for all of the site's.
+    pub fn limited_to(&self, network: &NetworkOptions) -> Vec<IpAddr> {
+        self.addresses(network).into_iter().flatten().collect()
     }
 }
 

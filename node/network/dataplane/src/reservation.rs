@@ -1,11 +1,10 @@
-//! Reserves a port of this site by binding it.
+//! Reserves a port of this site by binding it over IPv4. The relay binds it over IPv6.
 //!
-//! Invariant: a reservation receives nothing, so clients are refused, and a [forward](super::port_forward) of the port still works.
+//! Invariant: a reservation receives nothing, so the clients that the [port table](super::ports) does not lead on are refused.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::fd::{AsRawFd, OwnedFd};
 
-use godwit_options::NetworkOptions;
 use nix::errno::Errno;
 use nix::sys::socket::{
     AddressFamily, Backlog, SockFlag, SockType, SockaddrStorage, bind, connect, listen, setsockopt, socket, sockopt,
@@ -16,29 +15,55 @@ use crate::{Error, Port, Protocol};
 /// A port on which nothing else can listen until this is dropped.
 #[derive(Debug)]
 pub struct PortReservation {
-    pub port: Port,
+    addresses: Vec<IpAddr>,
     _sockets: Vec<OwnedFd>,
 }
 
 impl PortReservation {
-    /// Binds the port at the addresses that `network` limits it to, or else at all.
+    /// Binds the port at the IPv4 addresses among these, or at all if there are no addresses.
     ///
     /// # Errors
-    /// [`Error::PortTaken`], or [`Error::Network`] if there is no socket for it.
-    pub fn new(port: Port, network: &NetworkOptions) -> Result<Self, Error> {
-        let failed = |errno| match errno {
-            Errno::EADDRINUSE => Error::PortTaken(port.site),
-            errno => Error::Network(format!("reserve port {}: {errno}", port.site)),
-        };
-        // Docker publishes a port on IPv4 and IPv6, and fails if either is taken.
-        let all = vec![Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into()];
-        let addresses: Vec<IpAddr> = port.socket_addresses(network).into_iter().collect::<Option<_>>().unwrap_or(all);
-        let sockets = addresses.into_iter().filter_map(|at| match hold((at, port.site).into(), port.protocol) {
-            // The site may have no IPv6.
-            Err(errno) if at.is_ipv6() && errno != Errno::EADDRINUSE => None,
-            held => Some(held.map_err(failed)),
+    /// [`Error::PortTaken`], [`Error::Unsupported`] for an address that the site lacks, or [`Error::Network`].
+    pub fn new(port: Port, addresses: &[IpAddr]) -> Result<Self, Error> {
+        let all = [IpAddr::from(Ipv4Addr::UNSPECIFIED)];
+        let four = (if addresses.is_empty() { &all[..] } else { addresses }).iter().filter(|at| at.is_ipv4());
+        let sockets = four.map(|&at| {
+            // No socket can have port 53 at all addresses, because the site's DNS server has the gateway's.
+            let at = if at.is_unspecified() && port.site == godwit_dns::PORT { Ipv4Addr::LOCALHOST.into() } else { at };
+            hold((at, port.site).into(), port.protocol).map_err(|errno| failed(port, at, errno))
         });
-        Ok(Self { port, _sockets: sockets.collect::<Result<_, _>>()? })
+        Ok(Self { addresses: addresses.to_vec(), _sockets: sockets.collect::<Result<_, _>>()? })
+    }
+
+    /// Whether it was made for these addresses.
+    pub fn is_at(&self, addresses: &[IpAddr]) -> bool {
+        self.addresses == addresses
+    }
+}
+
+/// Refuses an address that the site lacks. It may lack loopback's IPv6 address, with all of IPv6.
+pub fn check_addresses(port: Port, addresses: &[IpAddr]) -> Result<(), Error> {
+    let mut named = addresses.iter().filter(|at| !at.is_loopback() && !at.is_unspecified());
+    named.try_for_each(|&at| {
+        bound((at, 0).into(), SockType::Datagram, false).map(drop).map_err(|errno| failed(port, at, errno))
+    })
+}
+
+/// Refuses a port that a program has at the IPv6 addresses among these, or at any if there are no addresses.
+pub fn check_ipv6(port: Port, addresses: &[IpAddr]) -> Result<(), Error> {
+    let all = [IpAddr::from(if port.site == godwit_dns::PORT { Ipv6Addr::LOCALHOST } else { Ipv6Addr::UNSPECIFIED })];
+    let mut six = (if addresses.is_empty() { &all[..] } else { addresses }).iter().filter(|at| at.is_ipv6());
+    let is_taken = six.any(|&at| matches!(hold((at, port.site).into(), port.protocol), Err(Errno::EADDRINUSE)));
+    if is_taken { Err(Error::PortTaken(port.site)) } else { Ok(()) }
+}
+
+fn failed(Port { site, .. }: Port, address: IpAddr, errno: Errno) -> Error {
+    match errno {
+        Errno::EADDRINUSE => Error::PortTaken(site),
+        Errno::EADDRNOTAVAIL => Error::Unsupported(format!(
+            "the site has no address {address} for port {site}; name one of its own, or none"
+        )),
+        errno => Error::Network(format!("reserve port {site}: {errno}")),
     }
 }
 
@@ -94,7 +119,7 @@ mod tests {
     }
 
     fn reserve(protocol: Protocol) -> Result<PortReservation, Error> {
-        PortReservation::new(Port { site: 8080, container: 80, protocol }, &NetworkOptions::default())
+        PortReservation::new(Port { site: 8080, container: 80, protocol }, &[])
     }
 
     #[test]
@@ -112,6 +137,22 @@ mod tests {
                 let _reserved = reserve(Protocol::Tcp).unwrap();
                 assert!(TcpListener::bind(ANY).is_err() && TcpStream::connect(LOCAL).is_err());
                 assert!(matches!(reserve(Protocol::Tcp), Err(Error::PortTaken(8080))));
+            }
+        });
+    }
+
+    #[test]
+    fn a_port_is_reserved_only_at_its_addresses_and_only_at_those_of_the_site() {
+        apart(|| {
+            let port = Port { site: 8080, container: 80, protocol: Protocol::Tcp };
+            let _reserved = PortReservation::new(port, &[LOCAL.0.into(), Ipv6Addr::LOCALHOST.into()]).unwrap();
+            assert!(TcpListener::bind(LOCAL).is_err() && TcpListener::bind("127.0.0.2:8080").is_ok());
+            assert!(matches!(check_addresses(port, &[[192, 0, 2, 1].into()]), Err(Error::Unsupported(_))));
+            check_ipv6(port, &[]).unwrap();
+            // The machine may have no IPv6.
+            if let Ok(_server) = TcpListener::bind("[::1]:8080") {
+                assert!(matches!(check_ipv6(port, &[]), Err(Error::PortTaken(8080))));
+                check_ipv6(port, &[LOCAL.0.into()]).unwrap();
             }
         });
     }

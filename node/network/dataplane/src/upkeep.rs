@@ -11,7 +11,7 @@ use nix::errno::Errno;
 use nix::libc;
 use socket2::{Domain, Socket, Type};
 
-use super::{conntrack, nft};
+use super::conntrack;
 use crate::Error;
 
 /// The longest time between two checks.
@@ -97,44 +97,6 @@ impl Checked {
     }
 }
 
-/// The listing of one of Godwit's nftables tables after its last installation.
-#[derive(Default)]
-pub struct Installed {
-    listing: Option<String>,
-    /// Whether two installations in a row have left that listing. Another program may flush the table before one of them is listed.
-    is_confirmed: bool,
-}
-
-impl Installed {
-    /// Installs a table, such as `ip godwit-entries`, unless it is as the last two installations have left it.
-    pub async fn restore(
-        &mut self,
-        table: &str,
-        install: impl Future<Output = Result<(), Error>>,
-    ) -> Result<(), Error> {
-        if !self.is_confirmed || self.listing != listing(table).await {
-            install.await?;
-            let listing = listing(table).await;
-            *self = Self { is_confirmed: listing.is_some() && listing == self.listing, listing };
-        }
-        Ok(())
-    }
-}
-
-/// A table without what packets change: the counters, and the elements of its dynamic sets and maps.
-async fn listing(table: &str) -> Option<String> {
-    let terse = nft::run(&["--terse", "--stateless", "list", "table", table], "").await.ok()?;
-    let mut elements = String::new();
-    for block in terse.split("\n\t}").filter(|block| !block.contains("dynamic") && !block.contains("timeout")) {
-        for line in block.lines() {
-            if let [kind @ ("set" | "map"), name, "{"] = Vec::from_iter(line.split_whitespace())[..] {
-                elements += &nft::run(&["--stateless", "list", kind, table, name], "").await.ok()?;
-            }
-        }
-    }
-    Some(terse + &elements)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -185,28 +147,5 @@ mod tests {
             Checked(Some((generation(), then))).holds(Some(&generation()))
         };
         assert_eq!([holds(0), holds(1)], [true, false]);
-    }
-
-    #[test]
-    fn a_table_is_installed_again_only_if_it_has_changed() {
-        in_own_namespace(async {
-            let script = "add table ip t\nflush table ip t\ntable ip t {\nchain c {\ncounter accept\n}\n\
-                set seen { type inet_service; flags dynamic, timeout; }\nset open { type inet_service; }\n}\n\
-                add element ip t open { 8080 }\n";
-            // Another program flushes the table between the first installation and its listing.
-            let (mut installed, flushed) = (Installed::default(), format!("{script}flush table ip t\n"));
-            installed.restore("ip t", nft::apply(&flushed)).await.unwrap();
-            installed.restore("ip t", nft::apply(script)).await.unwrap();
-            for damage in ["", "flush table ip t\n", "flush set ip t open\n", "flush ruleset\n"] {
-                nft::apply(damage).await.unwrap();
-                installed.restore("ip t", nft::apply(script)).await.unwrap();
-                nft::apply("add element ip t seen { 9 }\n").await.unwrap();
-                let whole = Generation::read().unwrap();
-                installed.restore("ip t", nft::apply(script)).await.unwrap();
-                assert_eq!(Generation::read().unwrap(), whole);
-                let listed = listing("ip t").await.unwrap();
-                assert!(listed.contains("accept") && listed.contains("8080"), "{listed}");
-            }
-        });
     }
 }

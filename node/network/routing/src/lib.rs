@@ -9,7 +9,6 @@ pub mod names;
 pub mod networks;
 pub mod notices;
 pub mod overlay;
-pub mod port_owners;
 mod queue;
 pub mod registry_index;
 pub mod tenants;

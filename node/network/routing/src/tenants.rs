@@ -86,7 +86,8 @@ pub fn note(state: &State, address: Address, attributes: &Attributes) -> String 
     format!("{address} {}\n{}", zone(state, attributes), serde_json::json!(attributes))
 }
 
-pub(super) fn parse_note(note: &str) -> Option<(Ipv4Addr, Zone)> {
+/// The address and the zone that the marker of a container notes, while the ledger does not have it.
+pub fn parse_note(note: &str) -> Option<(Ipv4Addr, Zone)> {
     let (address, zone) = note.lines().next()?.split_once(' ')?;
     Some((address.parse().ok()?, Zone::parse(zone)?))
 }

@@ -13,18 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::ErrorKind;
 use super::admission::SiteLimits;
 use super::disk::read_json;
-use super::spec::{Deploy, INIT, Port};
-
-/// The directory of the [`WithheldPorts`], in the state directory.
-pub(super) const WITHHELD: &str = "withheld";
-
-/// The ports that a container's engine does not publish: those that were taken at its takeover, and those that the daemon binds.
-#[derive(Debug, Serialize, Deserialize)]
-pub(super) struct WithheldPorts {
-    pub ports: Vec<Port>,
-    /// Those that are still taken. Godwit publishes the others.
-    pub taken: Vec<Port>,
-}
+use super::spec::{Deploy, INIT};
 
 /// The devices that this site has given to a container.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -103,16 +92,5 @@ impl Config {
     /// The file in which our OCI runtime finds the edits for a container's devices.
     pub(super) fn edits_file(&self, container: ContainerId) -> PathBuf {
         self.run.join(godwit_oci::devices::EDITS).join(container.to_string())
-    }
-
-    pub(super) fn withheld_file(&self, container: ContainerId) -> PathBuf {
-        self.state.join(WITHHELD).join(container.to_string())
-    }
-
-    /// The ports of a container that its engine publishes.
-    pub(super) fn published_ports(&self, deploy: &Deploy) -> Vec<Port> {
-        let withheld: Option<WithheldPorts> = read_json(&self.withheld_file(deploy.container)).ok().flatten();
-        let withheld = withheld.map(|withheld| withheld.ports).unwrap_or_default();
-        deploy.local_ports().into_iter().filter(|port| !withheld.contains(port)).collect()
     }
 }

@@ -66,6 +66,8 @@ pub enum ErrorKind {
     AddressTaken(Address),
     #[error("port {0} is already used on this site")]
     PortTaken(u16),
+    #[error("port {0} is already used on this site, by {1}")]
+    PortHeld(u16, String),
     #[error("{needed} bytes are needed on {}, {free} are free", path.display())]
     DiskFull { path: PathBuf, needed: u64, free: u64 },
     #[error("file sync failed: {0}")]
@@ -133,8 +135,8 @@ impl ErrorKind {
 
     /// Whether the engine has lost or refused something, as during a prune, so that another attempt may succeed.
     pub(crate) const fn is_interference(&self) -> bool {
-        use ErrorKind::{Absent, Engine, ImageAbsent, PortTaken, WrongImage};
-        matches!(self, Absent | ImageAbsent(_) | WrongImage { .. } | PortTaken(_) | Engine(_)) && !self.is_unclear()
+        use ErrorKind::{Absent, Engine, ImageAbsent, WrongImage};
+        matches!(self, Absent | ImageAbsent(_) | WrongImage { .. } | Engine(_)) && !self.is_unclear()
     }
 
     /// Whether the site lacked memory for the operation.
@@ -166,8 +168,11 @@ impl ErrorKind {
             }
             Self::Deadline(_) => "on a slow machine, raise the setting `deadline_scale`",
             Self::PortTaken(_) => {
-                "free the port, or publish a different one; `godwit ps` shows entry ports, and a site also keeps the ports \
-                 of other tenants' and operators' containers that are stopped or have moved away"
+                "free the port, or publish a different one; `ss -tulnp` names the program that has it"
+            }
+            Self::PortHeld(..) => {
+                "publish a different port, or remove the container that has it; a stopped container keeps its ports, and \
+                 `godwit ps` shows where each port answers"
             }
             Self::AddressTaken(_) | Self::Occupied => {
                 "godwit ps lists this site's containers; remove the conflicting one"

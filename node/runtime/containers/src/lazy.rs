@@ -1,7 +1,7 @@
 //! Connects to the container engine on first use, because it may start after the site, or be restarted.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
@@ -9,7 +9,6 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use godwit_dataplane::entry::EntryRules;
 use godwit_dataplane::{Firewall, NextHop, PacketSink, veth};
 use godwit_kube::lifecycle::Handler;
 use godwit_oci::fence::Deadline;
@@ -25,13 +24,15 @@ use tracing::{info, warn};
 
 use super::admission::Gate;
 use super::api_socket::ApiSockets;
+use super::blocking::{QUICK, within};
 use super::config::{Config, EngineKind};
 use super::containers::job::JobLogs;
 use super::containers::needs::NeedsBook;
 use super::containers::pod::{PodOps, PodRun, PodRuns, Verdict};
+use super::containers::port_book::{BookedPort, PortBook, PortConflict, PortOps, PortOwners, WantedPorts};
 use super::containers::{
-    Baselines, ContainerFiles, Containers, DeviceOps, DiskOps, EntryOps, NameServers, PortOwners, PortRefusals,
-    ProjectLookup, SleepOps, Sleepers, UpdateOps, UpdateStep,
+    Baselines, ContainerFiles, Containers, DeviceOps, DiskOps, NameServers, ProjectLookup, SleepOps, Sleepers,
+    UpdateOps, UpdateStep,
 };
 use super::engine::Engine;
 use super::engine::docker::DockerRuntime;
@@ -47,7 +48,7 @@ use super::traits::{
 };
 use super::{
     Answer, Check, Deploy, Deployed, Description, Error, ErrorKind, Filled, Frozen, Layered, ListedContainer,
-    LogStream, Logs, Movability, NamedImage, Port, Protocol, Resumed, Spec, State, Usage, doctor,
+    LogStream, Logs, Movability, NamedImage, Port, Resumed, Spec, State, Usage, doctor,
 };
 
 /// A runtime that connects to its engine on first use.
@@ -67,8 +68,8 @@ pub struct LazyRuntime {
     pub sleepers: Sleepers,
     pub baselines: Arc<Baselines>,
     pub api_sockets: ApiSockets,
-    port_owners: OnceLock<Arc<dyn PortOwners>>,
-    tasks: OnceLock<[AbortOnDropHandle<()>; 2]>,
+    ports: OnceLock<Arc<PortBook>>,
+    tasks: OnceLock<[AbortOnDropHandle<()>; 3]>,
 }
 
 impl LazyRuntime {
@@ -87,7 +88,7 @@ impl LazyRuntime {
             warm: WarmStore::default(),
             gate: None,
             baselines: Arc::default(),
-            port_owners: OnceLock::new(),
+            ports: OnceLock::new(),
             tasks: OnceLock::new(),
             projects: ProjectLookup::default(),
         }
@@ -104,9 +105,9 @@ impl LazyRuntime {
         Self { gate: Some(gate), ..self }
     }
 
-    /// Keeps published ports for their owners. Precedes the first request.
-    pub fn set_port_owners(&self, owners: impl PortOwners + 'static) {
-        self.port_owners.get_or_init(|| Arc::new(owners));
+    /// Opens a site's book of ports, and reserves those that it lists. Precedes the first request.
+    pub fn open_port_book(&self, owners: impl PortOwners + 'static) {
+        self.ports.get_or_init(|| Arc::new(PortBook::open(&self.config, Box::new(owners))));
     }
 
     /// Keeps the bridge and the site's firewall rules in place, from the first connection to the engine on. Never returns.
@@ -169,8 +170,7 @@ impl LazyRuntime {
                 .with_image_book(&self.image_book)
                 .with_baselines(&self.baselines)
                 .with_warm(self.warm.clone())
-                .with_port_owners(self.port_owners.get().cloned())
-                .await
+                .with_port_book(self.ports.get().cloned())
                 .with_api_sockets(&self.api_sockets)
                 .await
                 .with_sleepers(&self.sleepers)
@@ -178,7 +178,8 @@ impl LazyRuntime {
         );
         self.tasks.get_or_init(|| {
             let hooks = tokio::spawn(Arc::clone(&containers).run_owed_hooks());
-            [hooks, tokio::spawn(Arc::clone(&containers).remount_api_sockets())].map(AbortOnDropHandle::new)
+            let ports = tokio::spawn(Arc::clone(&containers).keep_port_book());
+            [hooks, ports, tokio::spawn(Arc::clone(&containers).remount_api_sockets())].map(AbortOnDropHandle::new)
         });
         Ok(containers)
     }
@@ -302,11 +303,9 @@ impl ProtectionOps for LazyRuntime {
         evict(container: ContainerId) -> Option<PathBuf>;
         measure(container: ContainerId) -> Description;
         storage() -> Vec<PathBuf>;
-        check_ports(container: ContainerId, ports: Vec<Port>) -> ();
-        reserve_ports(container: ContainerId, ports: Vec<Port>) -> ();
+        reserve_ports(deploy: Deploy) -> ();
         expect_takeover(container: ContainerId, image: PathBuf) -> ();
         release_standby(container: ContainerId) -> ();
-        publish_freed_ports() -> ();
     }
 }
 
@@ -328,10 +327,20 @@ impl DeviceOps for LazyRuntime {
     }
 }
 
-impl EntryOps for LazyRuntime {
-    delegate! {
-        set_entry_ports(wanted: EntryRules, local: BTreeSet<Ipv4Addr>) -> PortRefusals;
-        port_forwards() -> Vec<(Address, (Protocol, u16))>;
+impl PortOps for LazyRuntime {
+    fn set_wanted_ports(&self, wanted: WantedPorts) -> Answer<'_, ()> {
+        Box::pin(async move {
+            let containers = self.get().await?;
+            within("open the site's ports", None, QUICK, containers.set_wanted_ports(wanted)).await
+        })
+    }
+
+    fn booked_ports(&self) -> Vec<BookedPort> {
+        self.ports.get().map(|book| book.lines()).unwrap_or_default()
+    }
+
+    fn port_conflict(&self, container: ContainerId, port: Port, addresses: &[IpAddr]) -> Option<PortConflict> {
+        self.ports.get()?.conflict(container, port, addresses)
     }
 }
 

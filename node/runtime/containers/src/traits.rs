@@ -22,7 +22,7 @@ use super::exec::{ExecSession, ExecSpec};
 use super::migration::saved::{Saved, Saver, Unpacked};
 use super::{
     Answer, Check, Deploy, Deployed, Description, Error, ErrorKind, Filled, Frozen, Layered, ListedContainer,
-    LogStream, Logs, Movability, NamedImage, Port, Resumed, Spec, State, Usage,
+    LogStream, Logs, Movability, NamedImage, Resumed, Spec, State, Usage,
 };
 
 /// All operations. An `Arc<dyn ContainerRuntime>` coerces to an `Arc` of any of its parts.
@@ -388,14 +388,9 @@ pub trait ProtectionOps: Send + Sync + Debug {
         no_standby()
     }
 
-    /// Fails as [`Self::reserve_ports`] would, and reserves nothing.
-    fn check_ports(&self, _container: ContainerId, _ports: Vec<Port>) -> Answer<'_, ()> {
-        no_standby()
-    }
-
-    /// Keeps these ports free for a container until it is created here, or this process ends. A no-op if it is here. Fails with
-    /// [`PortTaken`](super::ErrorKind::PortTaken), and then keeps the other ports.
-    fn reserve_ports(&self, _container: ContainerId, _ports: Vec<Port>) -> Answer<'_, ()> {
+    /// Keeps a container's ports free for it until it runs here, or until [`Self::release_standby`]. A no-op if it is here. Fails
+    /// if a port is taken, and then keeps the others.
+    fn reserve_ports(&self, _deploy: Deploy) -> Answer<'_, ()> {
         no_standby()
     }
 
@@ -406,11 +401,6 @@ pub trait ProtectionOps: Send + Sync + Debug {
 
     /// Undoes [`Self::reserve_ports`] and [`Self::expect_takeover`].
     fn release_standby(&self, _container: ContainerId) -> Answer<'_, ()> {
-        no_standby()
-    }
-
-    /// Publishes the ports that containers had to do without at their takeover, as far as they are free now.
-    fn publish_freed_ports(&self) -> Answer<'_, ()> {
         no_standby()
     }
 }

@@ -7,8 +7,6 @@ use std::path::PathBuf;
 use godwit_protocol::MilliCpu;
 use procfs::{CurrentSI, KernelStats};
 
-use crate::RunOptions;
-
 /// The longest path of the runtime's directory in memory, with a slash at its end. The paths of its sockets are limited.
 pub const RUN_DIR_BYTES_MAX: usize = 40;
 
@@ -21,13 +19,6 @@ pub enum EngineKind {
     Runc,
     /// The kubelet and containerd of a cluster's node.
     Kubernetes(Box<KubernetesSettings>),
-}
-
-impl EngineKind {
-    /// Whether a container with these options has its ports published by DNAT alone, so that no socket marks them as taken.
-    pub fn publishes_by_dnat(&self, options: &RunOptions) -> bool {
-        *self == Self::Runc || options.group.as_ref().is_some_and(|group| group.provides_network)
-    }
 }
 
 /// Settings of the Kubernetes engine.

@@ -50,7 +50,7 @@ impl Containers {
                 upper = self.with_layer(container, locate).await?;
             }
             let deploy = found.spec()?.deploy;
-            self.keep_ports(&deploy);
+            self.keep_ports(container).await?;
             self.forget_absent_members(&deploy).await?;
             found.volumes.retain(|(at, _)| !self.is_shared_volume(&deploy, at));
             let directory = directory_for(&self.config.state, &deploy);

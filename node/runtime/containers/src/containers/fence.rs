@@ -240,8 +240,10 @@ impl Containers {
         self.check_not_asleep(container)?;
         // Its earlier processes may have been killed during a pause.
         self.end_pause_for_room(container).await?;
-        // Its ports may have changed.
-        self.unpublish_for_sleep(container).await;
+        let _starting = match found.spec() {
+            Ok(spec) => self.admit_clients(spec.deploy.address).await,
+            Err(_) => None,
+        };
         self.ready_devices(container).await?;
         NeedsBook(&self.config).plan(container, self.needs_at_start(found).await?).await?;
         self.forget_after_move(container);

@@ -67,7 +67,7 @@ impl Containers {
             let _ = self.remove_and_free_address(spec.deploy.container).await;
             return Err(error);
         }
-        self.take_ports(&spec.deploy).await;
+        self.confirm_ports(spec.deploy.container);
         Ok(Deployed { engine_id, image })
     }
 
@@ -102,11 +102,7 @@ impl Containers {
             self.assign_devices(&spec.deploy, sent.as_deref()).await?;
             self.load_held_image(spec).await?;
             self.image_book.note_use(spec.image.id, spec.image.reference.as_str());
-            let _turn = if spec.deploy.ports.is_empty() { None } else { Some(self.ports.claims.creating.lock().await) };
-            let _creating = self.ports.hand_over(spec.deploy.container).await;
-            self.ports.entries.hand_over(&spec.deploy);
-            self.withhold_taken_ports(&spec.deploy).await?;
-            self.check_claims(&spec.deploy).await?;
+            self.book_ports(&spec.deploy).await?;
             let _recorded = self.record_member(&spec.deploy).await?;
             let id = self.engine.create(spec).await?;
             self.enclose_or_remove(spec.deploy.container, id).await
@@ -115,10 +111,12 @@ impl Containers {
         if created.as_ref().is_err_and(|cause| !cause.is_unclear()) {
             config_files::remove(&self.config, spec.deploy.container)?;
             self.forget_api_socket(spec.deploy.container);
-            self.forget_withheld(spec.deploy.container).await?;
             self.forget_member(spec.deploy.container).await?;
+            // An update that is undone gives the old revision its ports again.
+            if !self.update_journal(spec.deploy.container).exists() {
+                self.unbook_ports(spec.deploy.container).await?;
+            }
         }
-        self.publish_withheld_of(spec.deploy.container).await;
         created
     }
 
@@ -277,7 +275,7 @@ impl Containers {
         super::kept_volumes::forget_removal(&self.config.state, container);
         self.clear_stopped_flag(container);
         self.forget_move(container)?;
-        self.forget_withheld(container).await?;
+        self.unbook_ports(container).await?;
         self.forget_member(container).await?;
         self.set_frozen(container, false)?;
         // Nobody waits for its packets any more.

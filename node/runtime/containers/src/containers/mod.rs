@@ -6,7 +6,6 @@ mod checkpoint_dir;
 mod config_files;
 mod devices;
 mod disk_use;
-mod entry_ports;
 mod evict;
 mod exec;
 mod fence;
@@ -28,8 +27,6 @@ mod operations;
 mod pending_start;
 pub mod pod;
 pub mod port_book;
-mod port_claims;
-mod ports;
 mod postcopy;
 mod receive_memory;
 mod recover;
@@ -61,7 +58,6 @@ pub use baseline::Baselines;
 pub use devices::DeviceOps;
 pub(crate) use disk_use::ProjectLookup;
 pub use disk_use::{ContainerFiles, DiskOps, ProcessTable};
-pub use entry_ports::{EntryOps, PortRefusals};
 pub use evict::{EVICTED, evicted_volume, recently_evicted, set_aside_checkpoint};
 pub use file_move::{FilePlan, SleepPlan};
 pub use freeze::SPACE as CHECKPOINT_SPACE;
@@ -77,8 +73,6 @@ pub use kept_volumes::{
 pub use name_servers::NameServers;
 use parking_lot::{Mutex, MutexGuard};
 use pending_start::PendingStarts;
-pub use port_claims::{PortOwner, PortOwners};
-pub use ports::taken_ports;
 pub use sleep::{Sleep, SleepOps, Sleepers, Stuck};
 use source::Precopy;
 pub use spec_dir::{read_terms, write_terms};
@@ -135,7 +129,8 @@ pub struct Containers {
     inits: Mutex<HashMap<ContainerId, Init>>,
     devices: devices::DeviceState,
     hooks: hooks::Hooks,
-    ports: ports::PortReservations,
+    /// Absent outside a site.
+    ports: Option<Arc<port_book::PortBook>>,
     /// The containers that this site is taking over, each with the directory of its image.
     takeovers: Mutex<HashMap<ContainerId, PathBuf>>,
 }
@@ -193,7 +188,7 @@ impl Containers {
                 sessions: Pauses::default(),
                 devices: Default::default(),
                 hooks: Default::default(),
-                ports: ports::PortReservations::default(),
+                ports: None,
                 takeovers: Mutex::default(),
                 terms: Mutex::default(),
             };

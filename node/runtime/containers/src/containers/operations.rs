@@ -30,7 +30,7 @@ use crate::traits::{
 };
 use crate::{
     Answer, Check, Deploy, Deployed, Description, ErrorKind, Filled, Frozen, Layered, ListedContainer, LogStream, Logs,
-    Movability, NamedImage, Port, Resumed, Spec, State, Usage, doctor,
+    Movability, NamedImage, Resumed, Spec, State, Usage, doctor,
 };
 
 impl StateOps for Containers {
@@ -389,13 +389,9 @@ impl ProtectionOps for Containers {
         Box::pin(std::future::ready(Ok(self.engine.storage().unwrap_or_else(|| vec![self.config.state.clone()]))))
     }
 
-    fn check_ports(&self, container: ContainerId, ports: Vec<Port>) -> Answer<'_, ()> {
-        let check = async move { self.reserve(container, &ports, false).await };
-        Box::pin(within("check the ports of", Some(container), QUICK, check))
-    }
-
-    fn reserve_ports(&self, container: ContainerId, ports: Vec<Port>) -> Answer<'_, ()> {
-        let reserve = async move { self.reserve(container, &ports, true).await };
+    fn reserve_ports(&self, deploy: Deploy) -> Answer<'_, ()> {
+        let container = deploy.container;
+        let reserve = async move { self.reserve_for_standby(&deploy).await };
         Box::pin(within("reserve the ports of", Some(container), QUICK, reserve))
     }
 
@@ -406,12 +402,7 @@ impl ProtectionOps for Containers {
 
     fn release_standby(&self, container: ContainerId) -> Answer<'_, ()> {
         self.takeovers().remove(&container);
-        self.ports.release(container);
-        Box::pin(std::future::ready(Ok(())))
-    }
-
-    fn publish_freed_ports(&self) -> Answer<'_, ()> {
-        Box::pin(within("publish ports", None, QUICK, self.publish_withheld()))
+        Box::pin(self.release_for_standby(container).map(Ok))
     }
 }
 
@@ -422,7 +413,7 @@ impl NetworkOps for Containers {
 
     fn route(&self, address: Address, next_hop: NextHop) -> Answer<'_, ()> {
         Box::pin(within("route", None, QUICK, async move {
-            self.end_stale_claims().await;
+            self.close_stale_ports(address).await;
             Ok(self.routes.set_by(address, move || self.next_hop(address, next_hop)).await?)
         }))
     }

@@ -160,9 +160,8 @@ impl Containers {
                     self.routes.set_by(address, || self.next_hop(address, NextHop::Here)).await?;
                 }
                 if self.sleepers.is_asleep(&container) {
-                    // A reboot during its handoff has taken its ports.
-                    self.keep_clients(&spec.deploy).await;
-                    self.reserve_while_asleep(&spec.deploy);
+                    // A reboot during its handoff has taken its LAN address.
+                    self.keep_neighbours(&spec.deploy).await;
                 }
                 return Err(ErrorKind::AlreadyRan { code });
             }
@@ -182,12 +181,7 @@ impl Containers {
         if runs && record.is_none() && !self.is_frozen(container) {
             return Err(ErrorKind::StillRunning);
         }
-        let deploy = found.as_ref().and_then(|found| found.spec().ok()).map(|spec| spec.deploy);
-        let ports = deploy.as_ref().map(|deploy| self.forwarded_ports(deploy)).unwrap_or_default();
-        if let Some(deploy) = &deploy {
-            self.keep_ports(deploy);
-            self.routes.forward_ports(deploy.address, &ports).await;
-        }
+        self.keep_ports(container).await?;
         if let Some(record) = record {
             if let Some(found) = &found {
                 self.keep_departed(container, found, record.init).await;
@@ -198,9 +192,6 @@ impl Containers {
         self.stop_precopy(container).await?;
         self.remove_found(container).await?;
         self.agreed().remove(&container);
-        if let Some(deploy) = &deploy {
-            self.routes.prefer_local_listeners(deploy.address, &ports).await;
-        }
         work_dir.clear();
         Ok(())
     }
@@ -223,7 +214,7 @@ impl Containers {
             self.routes.set(spec.deploy.address, NextHop::Here).await?;
         }
         self.hooks.wake(spec.deploy.container);
-        self.take_ports(&spec.deploy).await;
+        self.confirm_ports(spec.deploy.container);
         // A removal during its takeover has failed.
         drop(self.settle_staged(spec.deploy.container, State::Running).await);
         unmarked

@@ -15,7 +15,7 @@ use crate::engine::Container;
 use crate::migration::saved::Unpacked;
 use crate::{Description, ErrorKind, Spec, State};
 
-/// Until the engine starts a container, a prune may remove it, its image or its network, and another program may take its port.
+/// Until the engine starts a container, a prune may remove it or its image.
 const ATTEMPTS: u32 = 3;
 
 impl Containers {

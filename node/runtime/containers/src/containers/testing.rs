@@ -77,7 +77,7 @@ pub fn containers(directory: &Path, state: State) -> Containers {
         projects: Default::default(),
         baselines: Default::default(),
         image_book: Default::default(),
-        ports: Default::default(),
+        ports: None,
         api_sockets: crate::api_socket::ApiSockets::new(directory),
         inits: Default::default(),
         sessions: Default::default(),

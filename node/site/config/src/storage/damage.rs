@@ -70,9 +70,8 @@ const SIDE_FILES: &[(&str, Format, &str)] = &[
     (layout::SET_ASIDE_BOOK, Format::Json, "set-aside data ages anew, and the record of its collection is lost"),
     (layout::UNFENCED, Format::Json, "newly protected containers are fenced before their first checkpoint"),
     (layout::WAITING_REVISIONS, Format::Json, "a job's waiting update must be repeated"),
-    ("engine/entry-ports.json", Format::Json, "the entry ports are opened anew"),
-    ("engine/former-ports.json", Format::Json, "the ports of containers that have left are no longer forwarded"),
     ("engine/image-book.json", Format::Json, "the present images are not collected"),
+    ("engine/ports.json", Format::Json, "the ports are booked anew, without those of containers that have left"),
 ];
 
 /// Sets aside each side file that is not in its format. A failure is logged: the file's reader decides whether the site can start.

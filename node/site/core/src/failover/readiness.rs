@@ -1,5 +1,5 @@
 //! Checks that a standby could start a container now: it holds the image, has reserved the published ports, and has room for the
-//! files. A group's ports and room are reserved under its leader, which is the first member to be created.
+//! files. A group's room is reserved under its leader.
 //!
 //! A recovery writes the files a second time, so their room is counted beside the store's. The pack keeps them as deduplicated
 //! pieces at unaligned offsets, which no file system can share with whole files, and it must stay intact until the container runs.
@@ -13,15 +13,15 @@ use std::time::Duration;
 
 use futures::future::try_join_all;
 use godwit_api::view::Problem;
-use godwit_config::storage::layout::{ENGINE, STANDBY};
+use godwit_config::storage::layout::STANDBY;
 use godwit_config::storage::markers::Markers;
-use godwit_containers::containers::taken_ports;
+use godwit_containers::containers::port_book::{BookedPort, PortConflict, PortOps, Reason};
 use godwit_containers::disk::free_bytes;
 use godwit_containers::migration::footprint::Footprint;
 use godwit_containers::migration::saved::Unpacked;
 use godwit_containers::traits::ImageOps;
 use godwit_containers::traits::ProtectionOps;
-use godwit_containers::{Port, Spec};
+use godwit_containers::{ErrorKind, Port, Spec};
 use godwit_ledger::state::State;
 use godwit_pack::{Head, Store};
 use godwit_protocol::attributes::{Attributes, Tag};
@@ -123,11 +123,6 @@ impl Protector {
         HeldImage { store: self.path(STANDBY, leader), image }
     }
 
-    /// Whether no container, standby or program at this site has a port.
-    pub async fn is_port_free(&self, port: Port) -> bool {
-        self.context.runtime.check_ports(ContainerId(rand::random()), vec![port]).await.is_ok()
-    }
-
     fn is_owner(&self, container: &ContainerId) -> bool {
         self.context.ledger.borrow().container(container).is_some_and(|known| known.owner == self.context.me)
     }
@@ -165,7 +160,14 @@ impl Protector {
             has_image &= self.context.runtime.image_present(id).await.map_err(cause)?;
             is_held &= self.held_image(container, id).is_at_site();
         }
-        self.context.runtime.check_ports(container, ports.into_inner()).await.map_err(cause)?;
+        let members = self.members(&container);
+        let is_taken = |port: &&Port| match self.context.runtime.port_conflict(container, **port, &[]) {
+            Some(PortConflict::Container { holder, .. }) => !members.contains(&holder),
+            conflict => conflict.is_some(),
+        };
+        if let Some(port) = ports.iter().find(is_taken) {
+            return Err(ErrorKind::PortTaken(port.site).to_string());
+        }
         let to_hold = if is_held { 0 } else { image.0 };
         let store = files.0.saturating_add(memory.0).saturating_add(to_hold);
         self.check_disks(container, layout_bytes(files.0, image.0, has_image), store).await
@@ -252,7 +254,7 @@ impl Protector {
         if let Some(owner) = owner.filter(|_| images_bytes > 0) {
             self.context.admission().check_memory_source(&owner, false)?;
         }
-        let (members, mut images, mut ports) = (self.members(&container), images.to_vec(), Vec::new());
+        let (members, mut images) = (self.members(&container), images.to_vec());
         specs.retain(|spec| members.contains(&spec.deploy.container));
         if !specs.iter().map(|spec| &spec.deploy.container).eq(&members) {
             return Err(LACKS_MEMBER.to_owned());
@@ -260,16 +262,18 @@ impl Protector {
         if images.is_empty() {
             images.extend(specs.iter().map(|spec| self.held_image(container, spec.image.id)));
         }
-        for Spec { deploy, .. } in specs {
+        for Spec { deploy, .. } in &specs {
             drop(
                 self.context
                     .admission()
-                    .admit(&Way::Standby(deploy.container), &deploy, None)
+                    .admit(&Way::Standby(deploy.container), deploy, None)
                     .map_err(|why| why.to_string())?,
             );
-            ports.extend(deploy.local_ports());
         }
-        let reserved = self.context.runtime.reserve_ports(container, ports).await.map_err(cause);
+        let mut reserved = Ok(());
+        for Spec { deploy, .. } in specs {
+            reserved = reserved.and(self.context.runtime.reserve_ports(deploy).await.map_err(cause));
+        }
         let (mut layout, mut counted) = (files_bytes, BTreeSet::new());
         for held in &images {
             self.hold_image(held).await?;
@@ -313,22 +317,11 @@ impl Protector {
         Ok(())
     }
 
-    /// Spawns the readiness checks of the stores found at startup, and a task that publishes skipped ports as they become free.
+    /// Spawns the readiness checks of the stores found at startup.
     pub(super) fn watch_readiness(self: &Arc<Self>) {
         for container in Markers(self.context.config.data_dir.join(STANDBY)).all() {
             tokio::spawn(Arc::clone(self).recheck(container));
         }
-        let (runtime, state) = (Arc::clone(&self.context.runtime), self.context.config.data_dir.join(ENGINE));
-        tokio::spawn(async move {
-            loop {
-                if !taken_ports(&state).is_empty()
-                    && let Err(error) = runtime.publish_freed_ports().await
-                {
-                    warn!(%error, "cannot publish a port that has become free");
-                }
-                tokio::time::sleep(AGAIN).await;
-            }
-        });
     }
 
     /// Retries a failed readiness check during a session, because the next checkpoint may be hours away.
@@ -368,21 +361,21 @@ impl Protector {
 
 impl Snapshot {
     /// The problems of local containers that run without some of their published ports.
-    pub fn judge_ports(&self, data: &Path) -> Vec<Problem> {
+    pub fn judge_ports(&self, booked: &[BookedPort]) -> Vec<Problem> {
         let is_ours = |id: &ContainerId| self.state.container(id).is_some_and(|known| known.owner == self.me);
-        let taken = taken_ports(&data.join(ENGINE)).into_iter().filter(|(id, _)| is_ours(id));
-        let problem = |(id, port): (ContainerId, Port)| {
-            Problem {
-            problem: format!(
-                "port {}/{} of {} is not published: something else on this site uses it",
-                port.site,
-                port.protocol,
-                self.history.container(&id)
-            ),
-            remedy: Some("free the port, and godwit publishes it unless it has only IPv6 addresses; the container answers at its address".to_owned()),
-        }
+        let problem = |BookedPort { holder, port, conflict, .. }: &BookedPort| {
+            let why = match conflict.as_ref()? {
+                PortConflict::Container { holder, .. } => format!("{} has it", self.history.container(holder)),
+                PortConflict::HostProgram => "a program of the host has it".to_owned(),
+                PortConflict::Godwit => "Godwit needs it".to_owned(),
+                PortConflict::Failed(why) => why.clone(),
+            };
+            Some(Problem {
+                problem: format!("port {} of {} is not published: {why}", port.key(), self.history.container(holder)),
+                remedy: Some("free the port, and godwit publishes it; the container answers at its address".to_owned()),
+            })
         };
-        taken.flat_map(|(id, ports)| ports.into_iter().map(move |port| (id, port))).map(problem).collect()
+        booked.iter().filter(|line| line.reason == Reason::Here && is_ours(&line.holder)).filter_map(problem).collect()
     }
 }
 

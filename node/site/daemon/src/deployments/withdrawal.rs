@@ -8,7 +8,7 @@ use godwit_api::error::ApiProblem;
 use godwit_api::operation::{FleetQuestion, Operation, Target};
 use godwit_containers::State;
 use godwit_containers::traits::{LifecycleOps, StateOps};
-use godwit_dataplane::entry::has_clients;
+use godwit_dataplane::ports::flows::has_clients;
 use godwit_options::RunOptions;
 use godwit_os::deadline::scaled;
 use godwit_protocol::ContainerId;

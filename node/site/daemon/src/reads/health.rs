@@ -7,6 +7,7 @@ use godwit_api::caller::Caller;
 use godwit_api::error::ApiProblem;
 use godwit_api::view::{DrainReport, HealthView, Problem, ProblemSeverity, ProblemView, ValidatorsView};
 use godwit_config::storage::layout::ENGINE;
+use godwit_containers::containers::port_book::PortOps;
 use godwit_containers::containers::recently_evicted;
 use godwit_containers::engine::docker::Exposure;
 use godwit_containers::traits::LifecycleOps;
@@ -170,7 +171,7 @@ impl Parts {
         let (exited, supervised) = snapshot.judge_containers(&self.states.table(), states);
         let (unprotected, leftovers) = snapshot.judge_protection(&self.states.table());
         problems.extend(exited.into_iter().chain(unprotected));
-        problems.extend(snapshot.judge_ports(&self.context.config.data_dir));
+        problems.extend(snapshot.judge_ports(&self.context.runtime.booked_ports()));
         problems.extend(self.names.problem());
         problems.extend(self.context.runtime.firewall().problems().into_iter().map(|problem| Problem {
             problem: format!("a firewall rule or route of Godwit's is missing: {problem}"),

@@ -1,6 +1,7 @@
 //! Starts a site: opens its files, builds the daemon's parts, starts the API and recovers the state machines.
 
 mod files;
+mod port_owners;
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
@@ -48,7 +49,6 @@ use godwit_daemon_core::volumes::Volumes;
 use godwit_daemon_routing::Routes;
 use godwit_daemon_routing::names::NameService;
 use godwit_daemon_routing::overlay::Packets;
-use godwit_daemon_routing::port_owners::LedgerPortOwners;
 use godwit_daemon_routing::tenants::Tenants;
 use godwit_dataplane::firewall::{self, Firewall};
 use godwit_dataplane::tunnel::Tunnel;
@@ -190,7 +190,7 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
         balancing: Arc::default(),
         stopping,
     });
-    runtime.set_port_owners(LedgerPortOwners {
+    runtime.open_port_book(port_owners::LedgerPortOwners {
         me,
         ledger: context.ledger.clone(),
         unsettled: context.unsettled(),

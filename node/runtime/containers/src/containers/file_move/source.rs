@@ -87,8 +87,6 @@ impl Containers {
         let started = Instant::now();
         self.mark_frozen(&deploy)?;
         self.hold_packets(deploy.address).await?;
-        // The engine forgets them with its last process.
-        self.routes.forward_ports(deploy.address, &self.forwarded_ports(&deploy)).await;
         self.stop_in_time(container, found).await.map(|()| millis(started))
     }
 

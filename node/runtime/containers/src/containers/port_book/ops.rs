@@ -1,17 +1,22 @@
-//! The site's interface to its book of ports.
+//! The site's interface to its book of ports, and the book's questions to the ledger.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
+use std::net::{IpAddr, Ipv4Addr};
 
+use godwit_dataplane::ports::Pool;
+use godwit_dataplane::zone::Zone;
 use godwit_protocol::{Address, ContainerId};
 use serde::{Deserialize, Serialize};
 
 use crate::admission::PortRefusal;
 use crate::{Answer, Port};
 
-/// Opens the home and entry ports of this site, and says who holds each host port. None of it needs the engine.
+/// Opens the home and entry ports of this site, and says who holds each host port.
+///
+/// The calls read the ledger through [`PortOwners`], so the caller must hold no borrow of it.
 pub trait PortOps: Send + Sync {
-    /// Replaces the home and entry ports. One that is taken waits, and opens by itself once it is free.
+    /// Replaces the home and entry ports. One that is taken waits, and opens by itself once it is free. Needs the
+    /// engine. A new site leads no port to a container before its first call.
     fn set_wanted_ports(&self, wanted: WantedPorts) -> Answer<'_, ()>;
 
     /// Each container's ports at this site, open or waiting.
@@ -22,11 +27,38 @@ pub trait PortOps: Send + Sync {
     fn port_conflict(&self, container: ContainerId, port: Port, addresses: &[IpAddr]) -> Option<PortConflict>;
 }
 
+/// The ledger's facts that the book depends on.
+pub trait PortOwners: Send + Sync {
+    fn owner(&self, container: ContainerId) -> PortOwner;
+
+    /// Whether the ledger has this container, or the fleet that it stands for.
+    fn is_registered(&self, holder: ContainerId) -> bool;
+
+    /// Whether the revision in force may publish this port. Its port in the container is 0 if that is unknown.
+    fn publishes(&self, container: ContainerId, port: &Port) -> bool;
+
+    /// The registered container with this address.
+    fn container_at(&self, address: Address) -> Option<ContainerId>;
+
+    /// Whether Godwit needs the port, although it may not have bound it yet.
+    fn is_godwits(&self, port: &Port) -> bool;
+}
+
+/// The owner of a container.
+pub struct PortOwner {
+    /// The container's name; none if it is not registered yet.
+    pub name: Option<String>,
+    pub zone: Zone,
+    /// Whether this site is its home, and it has no tenant.
+    pub is_sites_own: bool,
+}
+
 /// The ports that the ledger places at this site, wherever their containers run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WantedPorts {
     /// Of several that wait for one port, the first gets it.
     pub ports: Vec<WantedPort>,
+    pub substitutes: Vec<Substitute>,
     /// This site's address.
     pub source: Ipv4Addr,
     /// The addresses of all sites.
@@ -34,7 +66,7 @@ pub struct WantedPorts {
 }
 
 /// A home or entry port.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WantedPort {
     /// A container, or a fleet's `port_holder`.
     pub holder: ContainerId,
@@ -51,15 +83,12 @@ pub enum Servers {
     Fleet(Pool),
 }
 
-/// The members of a fleet behind one port, each with its address and its own port.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Pool {
-    /// Those that may have connections.
-    pub members: Vec<SocketAddrV4>,
-    /// Those that keep their UDP flows.
-    pub serving: Vec<SocketAddrV4>,
-    /// Those that get new connections.
-    pub chosen: Vec<SocketAddrV4>,
+/// A container that gets the new connections to all ports of another, during a start-first update.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Substitute {
+    pub of: ContainerId,
+    pub container: ContainerId,
+    pub address: Address,
 }
 
 /// The reason why a container has a port of this site. Of several reasons the first counts.

@@ -184,18 +184,17 @@ impl Containers {
         Ok(())
     }
 
-    /// Brings members with a valid checkpoint to rest: without processes, with their packets held and their ports kept. Idempotent.
+    /// Brings members with a valid checkpoint to rest: without processes, and with their packets held. Idempotent.
     pub(super) async fn settle_asleep(&self, sleep: &Sleep) -> Result<(), ErrorKind> {
         self.route_members(sleep).await?;
         let deploys =
             all(sleep.members.iter().map(async |one| Ok(self.expect(one.container).await?.spec()?.deploy))).await?;
         for deploy in &deploys {
-            self.keep_clients(deploy).await;
+            self.keep_neighbours(deploy).await;
         }
         self.end_processes(sleep).await?;
         reach(&self.config.run, "killed");
         for deploy in &deploys {
-            self.reserve_while_asleep(deploy);
             self.keep_image(deploy.container);
         }
         Ok(())

@@ -145,7 +145,6 @@ impl Containers {
     /// Deletes a checkpoint, and stops holding packets for it.
     async fn end_sleep(&self, sleep: &Sleep) -> Result<(), ErrorKind> {
         self.sleepers.remove(sleep).await?;
-        self.free_reserved_ports(sleep);
         self.route_members(sleep).await
     }
 
@@ -154,11 +153,9 @@ impl Containers {
         if let Some(sleep) = self.sleepers.of(&container) {
             self.end_processes(&sleep).await?;
             self.sleepers.remove(&sleep).await?;
-            self.free_reserved_ports(&sleep);
             self.release_held(&sleep).await?;
         }
         self.sleepers.clear(container).await;
-        self.unpublish_for_sleep(container).await;
         Ok(())
     }
 

@@ -51,8 +51,7 @@ impl Containers {
         let Some(sleep) = self.sleepers.of(&container).filter(|its| its.phase == Phase::Asleep) else { return Ok(()) };
         self.end_processes(&sleep).await?;
         for member in &sleep.members {
-            if let Some(found) = self.find(member.container).await? {
-                self.reserve_while_asleep(&found.spec()?.deploy);
+            if self.find(member.container).await?.is_some() {
                 self.routes.answer_for(member.address);
             }
         }
@@ -100,7 +99,6 @@ impl Containers {
             streams.push((container, processes.stdio));
         }
         self.route_members(sleep).await?;
-        self.free_reserved_ports(sleep);
         Ok(all(streams.iter().map(|(container, stdio)| self.begin_start(*container, stdio))).await?)
     }
 

@@ -69,11 +69,11 @@ impl Failure {
 
 /// Whether a failure is the host's or the engine's, and so says nothing about the checkpoint.
 fn may_pass(cause: &ErrorKind) -> bool {
-    use ErrorKind::{Engine, Io, Log, Network, NoLease, PortTaken, Program, Route, Worker};
+    use ErrorKind::{Engine, Io, Log, Network, NoLease, Program, Route, Worker};
     use nix::errno::Errno::{self, EAGAIN, EMFILE, ENFILE, EROFS};
     let lacks = |code| [EAGAIN, EMFILE, ENFILE, EROFS].contains(&Errno::from_raw(code));
     match cause {
-        Engine(_) | Log(_) | Network(_) | NoLease | PortTaken(_) | Program { .. } | Route { .. } | Worker(_) => true,
+        Engine(_) | Log(_) | Network(_) | NoLease | Program { .. } | Route { .. } | Worker(_) => true,
         Io { source, .. } if source.raw_os_error().is_some_and(lacks) => true,
         _ => cause.is_unclear() || cause.is_out_of_memory() || lacking_room(cause).is_some(),
     }
@@ -259,7 +259,6 @@ impl Containers {
         self.sleepers.note_loss(sleep, &reason_of(cause));
         self.end_processes(sleep).await?;
         self.sleepers.enter(&Sleep { phase: Phase::Waking, ..sleep.clone() })?;
-        self.free_reserved_ports(sleep);
         let started = all(sleep.running().into_iter().map(|member| self.start_anew(member))).await;
         if started.as_ref().is_err_and(may_pass) {
             return started.map(drop);

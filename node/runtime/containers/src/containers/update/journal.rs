@@ -9,7 +9,6 @@ use std::path::{Path, PathBuf};
 use godwit_protocol::{ContainerId, Hash, ImageId};
 use serde::{Deserialize, Serialize};
 
-use crate::config::WithheldPorts;
 use crate::disk::{list_dir, read_json, unless_absent, write_json_synced};
 use crate::engine::{Container, UPDATES};
 use crate::{ErrorKind, Spec};
@@ -44,7 +43,6 @@ pub struct UpdateEntry {
     pub intent: UpdateIntent,
     pub phase: UpdatePhase,
     pub(super) old: Container,
-    pub(super) withheld: Option<WithheldPorts>,
     /// The noted path of a member's writable layer.
     pub(super) layer: Option<String>,
     /// The old and new directory of each volume that may have moved. Present while the new container has the log and volumes.

@@ -28,7 +28,7 @@ use super::kept_volumes::each_volume;
 use super::volume_dirs::VolumeDirs;
 use super::{Containers, config_files};
 use crate::blocking::{QUICK, TRANSFER, on_thread, within};
-use crate::disk::{read_json, sync, write_json_synced};
+use crate::disk::sync;
 use crate::engine::Container;
 use crate::logs::link_log;
 use crate::tree_move::{copy, delete_tree, rename_synced};
@@ -136,9 +136,8 @@ impl Containers {
         if self.is_frozen(container) || old.state == State::Prepared {
             return Err(ErrorKind::Frozen);
         }
-        let withheld = read_json(&self.config.withheld_file(container))?;
         let layer = fs::read_to_string(self.layer_note(container)).ok();
-        Ok(UpdateEntry { intent, phase: UpdatePhase::Begun, old, withheld, layer, moves: None })
+        Ok(UpdateEntry { intent, phase: UpdatePhase::Begun, old, layer, moves: None })
     }
 
     async fn enter_phase(
@@ -160,6 +159,7 @@ impl Containers {
     async fn adjust(&self, spec: &Spec) -> Result<(), ErrorKind> {
         let _admitted = self.gate.as_ref().map(|gate| gate.proof_of(&spec.deploy)).transpose()?;
         self.reserve_devices(&spec.deploy, false).await?;
+        self.rebook_ports(&spec.deploy, false).await?;
         self.engine.adjust(&self.expect(spec.deploy.container).await?, spec).await
     }
 
@@ -175,7 +175,6 @@ impl Containers {
             .map_err(ErrorKind::io("move", &files))?;
         self.engine.set_aside(&old, true).await?;
         info!(%container, "update: the old revision is set aside");
-        self.forget_withheld(container).await?;
         let id = self.create(spec, old.spec()?.deploy.options.init.then_some(kept_files)).await?;
         info!(%container, "update: the new revision is created");
         let previous = self.engine.find_aside(container).await?.unwrap_or(old);
@@ -246,6 +245,7 @@ impl Containers {
             }
             UpdateIntent { restarts: false, .. } => {
                 self.reserve_devices(&entry.old.spec()?.deploy, true).await?;
+                self.rebook_ports(&entry.old.spec()?.deploy, true).await?;
                 // An engine that has refused the change may refuse its undoing too.
                 if let Some(found) = self.find(container).await?
                     && let Err(cause) = self.engine.adjust(&found, &entry.old.spec()?).await
@@ -290,11 +290,6 @@ impl Containers {
     async fn restore_previous(&self, container: ContainerId, entry: &mut UpdateEntry) -> Result<(), ErrorKind> {
         let (spec, kept_files) = (entry.old.spec()?, self.update_journal(container).files());
         if kept_files.exists() {
-            self.forget_withheld(container).await?;
-            entry
-                .withheld
-                .iter()
-                .try_for_each(|ports| write_json_synced(&self.config.withheld_file(container), ports))?;
             drop(self.record_member(&spec.deploy).await?);
             let note = self.layer_note(container);
             entry.layer.iter().try_for_each(|layer| fs::write(&note, layer)).map_err(ErrorKind::io("write", &note))?;
@@ -312,8 +307,7 @@ impl Containers {
         if self.expect(container).await?.state == State::Prepared {
             self.set_stopped_flag(container, if let State::Ended { code } = entry.old.state { code } else { 0 })?;
         }
-        self.publish_withheld_of(container).await;
-        Ok(())
+        self.rebook_ports(&spec.deploy, true).await
     }
 
     /// Removes the container that was set aside, and keeps the volumes that only it has.
