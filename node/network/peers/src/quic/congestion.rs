@@ -40,8 +40,10 @@ impl ControllerFactory for Factory {
 }
 
 #[derive(Clone)]
-struct DelayBased {
+pub(crate) struct DelayBased {
     window: u64,
+    /// The allowed queue, as a multiple of a connection's.
+    queues: u32,
     /// The round trip of the empty path, and when it was last seen.
     base: (Duration, Instant),
     round: Round,
@@ -74,14 +76,19 @@ impl Round {
 impl DelayBased {
     const fn new(now: Instant) -> Self {
         let (base, round) = ((Duration::MAX, now), Round::new(now));
-        Self { window: WINDOW_MIN, base, round, cautious: 0, is_draining: false, has_drained: false }
+        Self { window: WINDOW_MIN, queues: 1, base, round, cautious: 0, is_draining: false, has_drained: false }
+    }
+
+    /// A controller for one stream of a connection. It allows twice the connection's queue, or a transfer would starve that stream.
+    pub const fn stacked(now: Instant) -> Self {
+        Self { queues: 2, ..Self::new(now) }
     }
 
     fn allowed_queue(&self) -> Duration {
-        QUEUE_MIN.max(self.base.0 / 2)
+        QUEUE_MIN.max(self.base.0 / 2).saturating_mul(self.queues)
     }
 
-    fn acknowledged(&mut self, now: Instant, sent: Instant, bytes: u64, is_app_limited: bool) {
+    pub fn acknowledged(&mut self, now: Instant, sent: Instant, bytes: u64, is_app_limited: bool) {
         let round_trip = now.saturating_duration_since(sent);
         if round_trip <= self.base.0 {
             self.base = (round_trip, now);

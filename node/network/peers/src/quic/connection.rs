@@ -36,6 +36,13 @@ impl Connections {
         Ok((peer, Connection { quic, inbound, outbound, all: self }))
     }
 
+    /// Lets a member have more unread bytes on its connections than a stranger or a client may.
+    pub fn widen(&self, member: &PeerId) {
+        for (_, quic) in self.0.lock().values().filter(|(peer, _)| peer == member) {
+            quic.set_receive_window(super::MEMBER_WINDOW.into());
+        }
+    }
+
     /// The smoothed round trip of each connection.
     pub fn round_trips(&self) -> Vec<(PeerId, Duration)> {
         self.0.lock().values().map(|(peer, quic)| (*peer, quic.rtt())).collect()

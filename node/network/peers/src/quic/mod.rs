@@ -3,8 +3,10 @@
 //!
 //! A dial leaves from the listener's socket. So two sites that dial each other at once, as DCUtR has them do, pass their routers.
 
+mod cipher;
 mod congestion;
 mod connection;
+mod socket;
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -24,11 +26,13 @@ use libp2p::multiaddr::Protocol;
 use libp2p::{Multiaddr, PeerId, TransportError};
 use nix::sys::socket::{setsockopt, sockopt::RcvBufForce};
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
-use quinn::{ClientConfig, Endpoint, EndpointConfig, ServerConfig, TokioRuntime, TransportConfig, VarInt};
+use quinn::{ClientConfig, Endpoint, EndpointConfig, Runtime, ServerConfig, TokioRuntime, TransportConfig, VarInt};
 use socket2::{Domain, Socket, Type};
 
+pub(crate) use self::congestion::DelayBased;
 use self::connection::Connection;
 pub(crate) use self::connection::Connections;
+use self::socket::JoiningSocket;
 
 /// Without a sign of life for so long a connection is dead. A killed process says nothing over UDP.
 const IDLE_MAX_MS: u32 = 6_000;
@@ -39,8 +43,9 @@ const STREAMS_MAX: u32 = 512;
 /// The unread bytes of one stream, and of all. One stream that is not read leaves room for the others.
 const STREAM_WINDOW: u32 = 10_000_000;
 const RECEIVE_WINDOW: u32 = 15_000_000;
-/// The unacknowledged bytes of all streams. It exceeds the windows of a few transfers, so that a vote finds room beside them.
-const SEND_WINDOW: u64 = 48 << 20;
+/// The unacknowledged bytes of all streams, and the unread ones of a member. It exceeds the windows of a few transfers, so that a
+/// vote or a packet finds room beside them.
+const MEMBER_WINDOW: u32 = 48 << 20;
 /// The socket's buffer, which holds datagrams while this process is not scheduled: some 30 ms of 1 Gbit/s.
 const SOCKET_BUFFER: usize = 4 << 20;
 
@@ -72,13 +77,13 @@ impl Quic {
             .datagram_receive_buffer_size(None)
             .stream_receive_window(STREAM_WINDOW.into())
             .receive_window(RECEIVE_WINDOW.into())
-            .send_window(SEND_WINDOW)
+            .send_window(MEMBER_WINDOW.into())
             .allow_spin(false);
         let transport = Arc::new(transport);
-        let tls = libp2p_tls::make_client_config(keys, None).map_err(io::Error::other)?;
+        let tls = cipher::client(keys, cipher::has_aes())?;
         let mut client = ClientConfig::new(Arc::new(QuicClientConfig::try_from(tls).map_err(io::Error::other)?));
         client.transport_config(Arc::clone(&transport));
-        let tls = libp2p_tls::make_server_config(keys).map_err(io::Error::other)?;
+        let tls = cipher::server(keys, cipher::has_aes())?;
         let mut server =
             ServerConfig::with_crypto(Arc::new(QuicServerConfig::try_from(tls).map_err(io::Error::other)?));
         // The swarm knows a connection by the address at which it began.
@@ -172,7 +177,8 @@ fn bind(address: SocketAddr, server: Option<ServerConfig>) -> io::Result<Endpoin
     socket.bind(&address.into())?;
     let mut config = EndpointConfig::default();
     config.supported_versions(vec![1]);
-    Endpoint::new(config, server, socket.into(), Arc::new(TokioRuntime))
+    let socket = JoiningSocket::new(TokioRuntime.wrap_udp_socket(socket.into())?);
+    Endpoint::new_with_abstract_socket(config, server, Arc::new(socket), Arc::new(TokioRuntime))
 }
 
 /// The addresses of a listener: its own, or those of the host's interfaces as they come and go.

@@ -124,6 +124,7 @@ impl Task {
                 self.swarm.close_connection(*slower);
             }
         }
+        self.quic.widen(&peer);
         self.links.audience.note_support(site, info.protocols.contains(&self.links.news_name()));
         match &state.announced {
             Some(before) if *before == incarnation => return self.note_way(&peer),
