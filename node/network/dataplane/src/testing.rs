@@ -7,7 +7,7 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
-use super::tunnel::Tunnel;
+use super::tunnel::{Exit, Tunnel};
 use super::{BRIDGE, Range, ipv6, sysctl};
 
 pub const RANGE: Range =
@@ -122,9 +122,8 @@ pub fn runtime() -> tokio::runtime::Runtime {
 }
 
 /// Puts into a tunnel what comes out of another.
-pub async fn join(mut leaving: tokio::sync::mpsc::Receiver<Vec<u8>>, tunnel: Tunnel) {
-    let mut entrance = tunnel.entrance();
+pub async fn join(mut leaving: Exit, tunnel: Tunnel) {
     while let Some(packet) = leaving.recv().await {
-        entrance.arrive([&packet[..]]).await;
+        tunnel.arrive([packet]).await;
     }
 }

@@ -1,26 +1,25 @@
 //! A TUN device for packets to and from other sites.
 //!
-//! Packets for containers at other sites are routed into this device, and
-//! the daemon carries them over the mesh's connections. It writes packets from other sites into the device, and the kernel forwards
-//! them like any others.
+//! Packets for containers at other sites are routed into this device, and the daemon carries them over the mesh's connections. It
+//! writes packets from other sites into the device, and the kernel forwards them like any others.
 //!
-//! Packets get no extra header, and a stream carries any length, so containers keep the bridge's MTU.
+//! A stream carries any length, so containers keep the bridge's MTU. Most of the cost is the kernel's work for each packet, so the
+//! device has segmentation and checksum offload: up to 64 KiB of a connection pass both sites' kernels as one [`Packet`].
 //!
-//! Most of the cost is the kernel's work for each packet. With segmentation offload it reads and writes many packets of a connection
-//! as one; they are split for the transfer.
-//!
-//! Invariant: this module never blocks on its consumer. Packets that the daemon does not take at once are dropped.
+//! Invariant: the device's own queue is the only one here. The kernel drops the packets that do not fit.
 
+use std::collections::VecDeque;
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::AsRawFd;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::{fmt, io};
 
+pub use godwit_packet::Packet;
+use godwit_packet::{HEADER_BYTES, IP_BYTES_MAX};
 use nix::sys::socket::{AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, SockaddrStorage, sendto, socket};
 use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::mpsc;
-use tokio::task::JoinHandle;
-use tun_rs::{AsyncDevice, DeviceBuilder, ExpandBuffer, GROTable, IDEAL_BATCH_SIZE, VIRTIO_NET_HDR_LEN};
+use tokio::sync::watch;
+use tun_rs::{AsyncDevice, DeviceBuilder};
 
 /// The device.
 pub const DEVICE: &str = "godwit-tunnel";
@@ -28,11 +27,8 @@ pub const DEVICE: &str = "godwit-tunnel";
 /// As on the containers' bridge: who sends larger packets is told so, as by any router.
 const MTU: u16 = 1500;
 
-/// The longest packet there is (RFC 791, section 3.1).
-const PACKET_MAX: usize = u16::MAX as usize;
-
-/// Packets on their way to whoever carries them: what the device itself keeps for us.
-const LEAVING_MAX: usize = 1024;
+/// The packets that the device keeps until they are read: those that were held for a container come in one burst.
+const QUEUE_MAX: u32 = 2048;
 
 /// The tunnel as the kernel's routes know it. Clones are the same one.
 #[derive(Clone)]
@@ -40,16 +36,18 @@ pub struct Tunnel(Arc<Inner>);
 
 struct Inner {
     /// None before there is a network that it belongs to.
-    device: Mutex<Option<(Arc<AsyncDevice>, JoinHandle<()>)>>,
-    leaving: mpsc::Sender<Vec<u8>>,
+    device: Mutex<Option<Arc<AsyncDevice>>>,
+    /// Gives the device to the [`Exit`].
+    opened: watch::Sender<Weak<AsyncDevice>>,
 }
 
 impl Tunnel {
     /// A tunnel whose device is still to be made, and the packets that the kernel will send into it.
     #[must_use]
-    pub fn new() -> (Self, mpsc::Receiver<Vec<u8>>) {
-        let (leaving, carried) = mpsc::channel(LEAVING_MAX);
-        (Self(Arc::new(Inner { device: Mutex::default(), leaving })), carried)
+    pub fn new() -> (Self, Exit) {
+        let (opened, device) = watch::channel(Weak::new());
+        let exit = Exit { device, buffer: vec![0; HEADER_BYTES + IP_BYTES_MAX], packets: VecDeque::new() };
+        (Self(Arc::new(Inner { device: Mutex::default(), opened })), exit)
     }
 
     /// Makes the device, on the current tokio runtime, unless it is there; its index.
@@ -58,20 +56,29 @@ impl Tunnel {
     /// Without `/dev/net/tun`, the permission, or if another process has the device.
     pub fn open(&self) -> io::Result<u32> {
         let mut device = self.device();
-        if let Some((device, _)) = &*device {
+        if let Some(device) = &*device {
             return device.if_index();
         }
         let made = Arc::new(DeviceBuilder::new().name(DEVICE).mtu(MTU).offload(true).build_async()?);
-        let index = made.if_index()?;
-        let reader = tokio::spawn(read(Arc::clone(&made), self.0.leaving.clone()));
-        *device = Some((made, reader));
-        Ok(index)
+        made.set_tx_queue_len(QUEUE_MAX)?;
+        self.0.opened.send_replace(Arc::downgrade(&made));
+        device.insert(made).if_index()
     }
 
-    /// Where packets that come from another site enter.
-    #[must_use]
-    pub fn entrance(&self) -> Entrance {
-        Entrance { tunnel: self.clone(), joined: GROTable::default() }
+    /// Gives the kernel packets of other sites. Without a device there are no containers here either.
+    pub async fn arrive(&self, packets: impl IntoIterator<Item = impl Into<Packet>>) {
+        let device = self.device().clone();
+        let Some(device) = device else { return };
+        let packets: Vec<Packet> = packets.into_iter().map(Into::into).collect();
+        for packet in packets {
+            if packet.is_udp_batch() && !device.udp_gso() {
+                for datagram in packet.segments() {
+                    inject(&device, &datagram).await;
+                }
+            } else {
+                inject(&device, &packet).await;
+            }
+        }
     }
 
     /// Sends a whole IP packet as if it were for `to`, without the tunnel.
@@ -85,7 +92,7 @@ impl Tunnel {
         Ok(())
     }
 
-    fn device(&self) -> MutexGuard<'_, Option<(Arc<AsyncDevice>, JoinHandle<()>)>> {
+    fn device(&self) -> MutexGuard<'_, Option<Arc<AsyncDevice>>> {
         self.0.device.lock()
     }
 }
@@ -96,97 +103,47 @@ impl fmt::Debug for Tunnel {
     }
 }
 
-impl Drop for Inner {
-    fn drop(&mut self) {
-        if let Some((_, reader)) = self.device.get_mut() {
-            reader.abort();
-        }
+async fn inject(device: &AsyncDevice, packet: &Packet) {
+    if let Err(error) = device.send(packet.with_header()).await {
+        tracing::debug!(%error, "cannot inject a packet from another site");
     }
 }
 
-/// Gives the kernel packets of other sites. Each peer has its own.
-pub struct Entrance {
-    tunnel: Tunnel,
-    joined: GROTable,
+/// The packets that the kernel sends into the tunnel.
+pub struct Exit {
+    device: watch::Receiver<Weak<AsyncDevice>>,
+    buffer: Vec<u8>,
+    /// What the last read has left.
+    packets: VecDeque<Packet>,
 }
 
-impl Entrance {
-    /// Those that have come together; without a device there are no containers here either.
-    pub async fn arrive<'a>(&mut self, packets: impl IntoIterator<Item = &'a [u8]>) {
-        let device = self.tunnel.device().as_ref().map(|(device, _)| Arc::clone(device));
-        let Some(device) = device else { return };
-        let mut packets: Vec<_> = packets.into_iter().map(Joined::new).collect();
-        if let Err(error) = device.send_multiple(&mut self.joined, &mut packets, VIRTIO_NET_HDR_LEN).await {
-            tracing::debug!(%error, "cannot inject packets from another site");
-        }
-    }
-}
-
-/// A packet with room for a header before it, and for more of its connection behind.
-struct Joined(Vec<u8>);
-
-impl Joined {
-    fn new(packet: &[u8]) -> Self {
-        Self([&[0; VIRTIO_NET_HDR_LEN], packet].concat())
-    }
-}
-
-impl AsRef<[u8]> for Joined {
-    fn as_ref(&self) -> &[u8] {
-        &self.0
-    }
-}
-
-impl AsMut<[u8]> for Joined {
-    fn as_mut(&mut self) -> &mut [u8] {
-        &mut self.0
-    }
-}
-
-impl ExpandBuffer for Joined {
-    /// As long as a packet can be: it grows when it has to.
-    fn buf_capacity(&self) -> usize {
-        PACKET_MAX
-    }
-
-    fn buf_resize(&mut self, length: usize, value: u8) {
-        self.0.resize(length, value);
-    }
-
-    fn buf_extend_from_slice(&mut self, more: &[u8]) {
-        self.0.extend_from_slice(more);
-    }
-}
-
-async fn read(device: Arc<AsyncDevice>, leaving: mpsc::Sender<Vec<u8>>) {
-    let mut joined = vec![0; VIRTIO_NET_HDR_LEN + PACKET_MAX];
-    let mut packets = vec![[0; MTU as usize]; IDEAL_BATCH_SIZE];
-    let mut lengths = [0; IDEAL_BATCH_SIZE];
-    loop {
-        match device.recv_multiple(&mut joined, &mut packets, &mut lengths, 0).await {
-            Ok(count) => {
-                for (packet, length) in packets.iter().zip(lengths).take(count) {
-                    // Whoever carries them is behind, or there is nobody: dropped.
-                    drop(leaving.try_send(packet.get(..length).unwrap_or_default().to_vec()));
+impl Exit {
+    /// The next packet, once the tunnel has a device. `None` if it can get none any more.
+    pub async fn recv(&mut self) -> Option<Packet> {
+        while self.packets.is_empty() {
+            let device = self.device.borrow_and_update().upgrade();
+            if let Some(device) = device {
+                match device.recv(&mut self.buffer).await {
+                    Ok(length) => {
+                        Packet::read(self.buffer.get(..length).unwrap_or_default(), &mut self.packets);
+                        continue;
+                    }
+                    Err(error) => tracing::error!(%error, "cannot read {DEVICE}: packets for other sites are dropped"),
                 }
             }
-            Err(error) if error.raw_os_error().is_none() => tracing::debug!(%error, "cannot segment a packet"),
-            Err(error) => {
-                tracing::error!(%error, "cannot read {DEVICE}: packets for other sites are dropped");
-                return;
-            }
+            self.device.changed().await.ok()?;
         }
+        self.packets.pop_front()
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::net::{Ipv4Addr, UdpSocket};
+    use std::io::{Read, Write};
+    use std::net::{Ipv4Addr, TcpListener, TcpStream, UdpSocket};
     use std::time::Duration;
 
     use godwit_protocol::Address;
-    use proptest::collection::vec;
-    use proptest::prelude::*;
     use tokio::sync::oneshot;
 
     use super::*;
@@ -199,12 +156,7 @@ mod tests {
     const NEIGHBOUR: Address = Address(Ipv4Addr::new(10, 50, 0, 3));
 
     /// The other site, until it is told to stop: its container's socket.
-    fn far_site(
-        own: Tunnel,
-        leaving: mpsc::Receiver<Vec<u8>>,
-        address: String,
-        gateway: String,
-    ) -> (UdpSocket, oneshot::Sender<()>) {
+    fn far_site(own: Tunnel, leaving: Exit, address: String, gateway: String) -> (UdpSocket, oneshot::Sender<()>) {
         let (stop, stopped) = oneshot::channel();
         let (tell, told) = std::sync::mpsc::channel();
         std::thread::spawn(move || {
@@ -271,7 +223,7 @@ mod tests {
                 let (_other, bystander) = neighbour("c1", "198.51.100.2/24", "198.51.100.1");
                 ip("addr add 198.51.100.1/24 dev c1");
                 let others = [[198, 51, 100, 2], [192, 0, 2, 2]].map(|to| datagram(CONTAINER.0, to.into(), 7777));
-                near.entrance().arrive(others.iter().map(Vec::as_slice)).await;
+                near.arrive(others.iter().map(Vec::as_slice)).await;
                 assert_eq!(hear(&client).expect("of a connection that there is").0, b'!');
                 bystander.set_read_timeout(Some(Duration::from_millis(100))).expect("set");
                 assert!(hear(&bystander).is_err(), "nobody has asked for this");
@@ -380,7 +332,7 @@ mod tests {
                 let routes = Routes::open(RANGE).expect("netlink").with_tunnel(&tunnel).await;
                 routes.set(CONTAINER, NextHop::Tunnel).await.expect("routed");
                 let packet = datagram(Ipv4Addr::new(198, 51, 100, 2), CONTAINER.0, 7777);
-                tunnel.entrance().arrive([&packet[..]]).await;
+                tunnel.arrive([&packet[..]]).await;
                 let follows = async {
                     // The kernel sends packets of its own into any device.
                     while let Some(left) = leaving.recv().await {
@@ -396,26 +348,50 @@ mod tests {
         .expect("as promised");
     }
 
-    proptest! {
-        /// Whoever sends them is a member, and may still be malicious.
-        #[test]
-        fn any_packets_may_come_together(
-            some in vec((any::<bool>(), any::<bool>(), vec(any::<u8>(), 20..100)), 1..8),
-        ) {
-            let packet = |(six, udp, rest): &(bool, bool, Vec<u8>)| {
-                let protocol = if *udp { 17 } else { 6 };
-                let length = u16::try_from(rest.len()).expect("short").to_be_bytes();
-                let total = u16::try_from(rest.len() + 20).expect("short").to_be_bytes();
-                let header = if *six {
-                    [&[0x60, 0, 0, 0, length[0], length[1], protocol, 64][..], &[1; 32]].concat()
-                } else {
-                    [&[0x45, 0, total[0], total[1], 0, 0, 0, 0, 64, protocol, 0, 0][..], &[1; 8]].concat()
-                };
-                Joined::new(&[&header[..], rest].concat())
+    /// Two hosts whose addresses are on their tunnels. As root: in network namespaces of their own.
+    #[test]
+    fn offloaded_packets_pass_whole_or_as_segments_and_their_bytes_arrive() {
+        let run = |is_whole: bool, near: &'static str, far: &'static str| {
+            let runtime = runtime();
+            let _entered = runtime.enter();
+            let host = |address: &str| {
+                nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).expect("root may make a network namespace");
+                let (tunnel, exit) = Tunnel::new();
+                tunnel.open().expect("a device");
+                ip(&format!(
+                    "addr add {address}/{} dev {DEVICE}",
+                    if address.contains(':') { "64 nodad" } else { "24" }
+                ));
+                (tunnel, exit)
             };
-            let mut packets: Vec<_> = some.iter().map(packet).collect();
-            // What cannot be joined is refused, or goes alone.
-            let _ = GROTable::default().apply_gro(&mut packets, VIRTIO_NET_HDR_LEN, true);
+            let (far_tunnel, from_far) = host(far);
+            let listener = TcpListener::bind((far, 80)).expect("it has the address");
+            let (near_tunnel, mut from_near) = host(near);
+            let (lengths, seen) = std::sync::mpsc::channel();
+            runtime.spawn(join(from_far, near_tunnel));
+            runtime.spawn(async move {
+                while let Some(packet) = from_near.recv().await {
+                    let _ = lengths.send(packet.len());
+                    far_tunnel.arrive(if is_whole { vec![packet] } else { packet.segments() }).await;
+                }
+            });
+            let sent: Vec<u8> = (0..251).cycle().take(1 << 20).collect();
+            let mut client = TcpStream::connect((far, 80)).expect("it connects");
+            let server = std::thread::spawn(move || {
+                let (mut stream, mut received) = (listener.accept().expect("a client").0, Vec::new());
+                stream.set_read_timeout(Some(Duration::from_secs(30))).expect("set");
+                stream.read_to_end(&mut received).map(|_| received).expect("it ends")
+            });
+            client.set_write_timeout(Some(Duration::from_secs(30))).expect("set");
+            client.write_all(&sent).expect("sent");
+            drop(client);
+            assert!(server.join().expect("received") == sent, "{far}");
+            assert!(seen.try_iter().any(|length| length > 2 * usize::from(MTU)), "{far}: none was offloaded");
+        };
+        for is_whole in [true, false] {
+            for (near, far) in [("192.0.2.1", "192.0.2.2"), ("2001:db8::1", "2001:db8::2")] {
+                std::thread::spawn(move || run(is_whole, near, far)).join().expect("as promised");
+            }
         }
     }
 }

@@ -1,9 +1,8 @@
-//! Sends ledger messages, direct messages, news and packets: one long-lived outbound stream per peer and protocol, each with
-//! a bounded queue.
+//! Sends ledger messages, direct messages and news: one long-lived outbound stream per peer and protocol, each with a bounded
+//! queue. A peer's link also has its [packets](super::packets).
 //!
 //! When a peer does not keep up, ledger messages are dropped, oldest first: consensus retransmits, and a lagging site
-//! catches up. Containers' packets are dropped too, as on any network. Direct messages are few and important, so their
-//! sender learns whether they were sent.
+//! catches up. Direct messages are few and important, so their sender learns whether they were sent.
 
 use std::collections::{HashMap, VecDeque};
 use std::io;
@@ -31,6 +30,8 @@ use tracing::debug;
 use super::NetEvent;
 use super::metrics::{Channel, Metrics};
 use super::news::{self, Audience, History};
+use super::opener::Opener;
+use super::packets::PacketLink;
 use super::refusal::Refusal;
 use super::stream::{self, OpenError, PeerStream, Protocol, Versioned};
 use super::swarm::Dialler;
@@ -39,14 +40,6 @@ use super::swarm::Dialler;
 const LEDGER_FRAMES_MAX: usize = 1024;
 /// And their bytes: four of the largest.
 const LEDGER_BYTES_MAX: usize = 4 * codec::LIMIT;
-/// Packets waiting for one peer: a third of a second at 100 Mbit/s, or what has waited for a container that has just moved there.
-const PACKETS_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// And their number, however small they are.
-const PACKETS_MAX: usize = 16 * 1024;
-/// Packets that are handed to the connection at once, if so many wait.
-const PACKETS_AT_ONCE: usize = 64;
-/// The largest packet there is (RFC 791, section 3.1).
-pub const PACKET_BYTES_MAX: usize = 65_535;
 /// News waiting for one peer. Later ones supersede those that are dropped.
 const NEWS_MAX: usize = 16;
 /// How long news wait for more. A capacity and an announcement then share a packet.
@@ -140,7 +133,7 @@ pub(super) struct Links {
 #[derive(Clone)]
 struct Link {
     ledger: Arc<Queue>,
-    packets: Arc<Queue>,
+    packets: Arc<PacketLink>,
     news: Arc<Queue>,
     words: mpsc::Sender<(Bytes, oneshot::Sender<Result<(), SendError>>)>,
     cancel: CancellationToken,
@@ -192,11 +185,9 @@ impl Links {
         Ok(())
     }
 
-    /// Puts a packet into the peer's queue.
-    pub(super) fn send_packet(&self, site: SiteId, packet: Bytes) -> Result<(), SendError> {
-        let dropped = self.link(site)?.packets.push(packet);
-        (0..dropped).for_each(|_| self.metrics.drop_frame(Channel::Packet));
-        Ok(())
+    /// The packets to and from a member.
+    pub(super) fn packets(&self, site: SiteId) -> Result<Arc<PacketLink>, SendError> {
+        self.with_link(site, |link| Arc::clone(&link.packets))
     }
 
     pub(super) fn news_name(&self) -> StreamProtocol {
@@ -242,57 +233,58 @@ impl Links {
     }
 
     fn link(&self, site: SiteId) -> Result<Link, SendError> {
+        self.with_link(site, Link::clone)
+    }
+
+    fn with_link<T>(&self, site: SiteId, pick: impl FnOnce(&Link) -> T) -> Result<T, SendError> {
         if self.cancel.is_cancelled() {
             return Err(SendError::Closed);
         }
         let peer = self.dialler.peers.peer(&site).ok_or(SendError::NotMember(site))?;
-        Ok(self.links.lock().entry(site).or_insert_with(|| self.start(site, peer)).clone())
+        let mut links = self.links.lock();
+        Ok(pick(links.entry(site).or_insert_with(|| self.start(site, peer))))
     }
 
     fn start(&self, site: SiteId, peer: PeerId) -> Link {
         let cancel = self.cancel.child_token();
+        let opener =
+            Opener { control: self.control.clone(), mesh: self.mesh, dialler: self.dialler.clone(), site, peer };
         let outbound = |protocol, limit| Outbound {
-            control: self.control.clone(),
-            mesh: self.mesh,
-            dialler: self.dialler.clone(),
-            site,
-            peer,
+            opener: opener.clone(),
             protocol,
             limit,
             stream: None,
             history: History::default(),
         };
-        let frames = |queue: Queue, outbound, channel| {
-            let queue = Arc::new(queue);
-            let pump = pump_frames(outbound, Arc::clone(&queue), channel, self.metrics.clone());
-            let stop = cancel.clone();
-            self.tasks.spawn_on(async move { stop.run_until_cancelled(pump).await }, &self.runtime);
-            queue
-        };
-        let ledger = frames(Queue::of_ledger(), outbound(Protocol::Ledger, codec::LIMIT), Channel::Ledger);
-        let packets = frames(Queue::of_packets(), outbound(Protocol::Packet, PACKET_BYTES_MAX), Channel::Packet);
+        let ledger = Arc::new(Queue::of_ledger());
+        let pump = pump_ledger(outbound(Protocol::Ledger, codec::LIMIT), Arc::clone(&ledger), self.metrics.clone());
+        self.spawn(&cancel, pump);
         let (words, waiting) = mpsc::channel(WORDS_MAX);
-        let pump = pump_words(outbound(Protocol::Word, WORD_BYTES_MAX), waiting, self.metrics.clone());
+        self.spawn(&cancel, pump_words(outbound(Protocol::Word, WORD_BYTES_MAX), waiting, self.metrics.clone()));
+        let news = Arc::new(Queue::new(NEWS_MAX, NEWS_MAX * news::MESSAGE_MAX, NEWS_MAX));
+        self.spawn(&cancel, pump_news(outbound(Protocol::News, news::FRAME_MAX), Arc::clone(&news)));
+        let packets = Arc::new(PacketLink::new(self.metrics.clone()));
+        self.spawn(&cancel, Arc::clone(&packets).pump(opener));
+        Link { ledger, packets, news, words, cancel }
+    }
+
+    fn spawn(&self, cancel: &CancellationToken, pump: impl Future<Output = ()> + Send + 'static) {
         let stop = cancel.clone();
         self.tasks.spawn_on(async move { stop.run_until_cancelled(pump).await }, &self.runtime);
-        let news = Arc::new(Queue::new(NEWS_MAX, NEWS_MAX * news::MESSAGE_MAX, NEWS_MAX));
-        let (pump, stop) = (pump_news(outbound(Protocol::News, news::FRAME_MAX), Arc::clone(&news)), cancel.clone());
-        self.tasks.spawn_on(async move { stop.run_until_cancelled(pump).await }, &self.runtime);
-        Link { ledger, packets, news, words, cancel }
     }
 }
 
-async fn pump_frames(mut outbound: Outbound, queue: Arc<Queue>, channel: Channel, metrics: Metrics) {
+async fn pump_ledger(mut outbound: Outbound, queue: Arc<Queue>, metrics: Metrics) {
     loop {
         let frames = tokio::select! {
             frames = queue.pop() => frames,
             () = outbound.closed() => continue,
         };
         match outbound.write(&frames).await {
-            Ok(()) => metrics.send(channel, frames.iter().map(Bytes::len).sum()),
+            Ok(()) => metrics.send(Channel::Ledger, frames.iter().map(Bytes::len).sum()),
             Err(error) => {
-                frames.iter().for_each(|_| metrics.drop_frame(channel));
-                debug!(net.peer = %outbound.site, ?channel, frames = frames.len(), %error, "cannot send frames");
+                frames.iter().for_each(|_| metrics.drop_frame(Channel::Ledger));
+                debug!(net.peer = %outbound.opener.site, %error, "cannot send ledger messages");
             }
         }
     }
@@ -307,7 +299,7 @@ async fn pump_news(mut outbound: Outbound, queue: Arc<Queue>) {
         tokio::time::sleep(NEWS_GATHERING).await;
         news.extend(queue.pop().now_or_never().into_iter().flatten());
         if let Err(error) = outbound.write(&news).await {
-            debug!(net.peer = %outbound.site, %error, "cannot send news");
+            debug!(net.peer = %outbound.opener.site, %error, "cannot send news");
         }
     }
 }
@@ -346,10 +338,6 @@ struct Queue {
 impl Queue {
     fn of_ledger() -> Self {
         Self::new(LEDGER_FRAMES_MAX, LEDGER_BYTES_MAX, 1)
-    }
-
-    fn of_packets() -> Self {
-        Self::new(PACKETS_MAX, PACKETS_BYTES_MAX, PACKETS_AT_ONCE)
     }
 
     fn new(frames_max: usize, bytes_max: usize, at_once: usize) -> Self {
@@ -395,11 +383,7 @@ type Frames = FramedWrite<WriteHalf<PeerStream>, LengthDelimitedCodec>;
 
 /// One stream to one peer, opened when there is something to say.
 struct Outbound {
-    control: Control,
-    mesh: MeshId,
-    dialler: Dialler,
-    site: SiteId,
-    peer: PeerId,
+    opener: Opener,
     protocol: Protocol,
     limit: usize,
     stream: Option<(ReadHalf<PeerStream>, Frames)>,
@@ -422,18 +406,17 @@ impl Outbound {
     async fn write(&mut self, frames: &[Bytes]) -> Result<(), SendError> {
         // The replica says by itself which connections it needs.
         if self.protocol != Protocol::Ledger {
-            self.dialler.peers.usage().note(self.peer);
+            self.opener.note_use();
         }
         // A stream that was open may have died unnoticed; a fresh one has no such excuse.
         if self.stream.is_some() && self.write_open(frames).await.is_ok() {
             return Ok(());
         }
-        let stream =
-            self.dialler.open(&mut self.control, &self.mesh, self.site, self.peer, self.protocol.into()).await?;
+        let stream = self.opener.open(self.protocol.into()).await?;
         self.history = History::default();
         let (read, write) = tokio::io::split(stream);
         self.stream = Some((read, FramedWrite::new(write, stream::framing(self.limit))));
-        let site = self.site;
+        let site = self.opener.site;
         self.write_open(frames).await.map_err(|source| SendError::Write { site, source })
     }
 
@@ -535,13 +518,5 @@ mod tests {
         let block = Bytes::from(vec![0; codec::LIMIT]);
         let dropped: usize = (0..6).map(|_| queue.push(block.clone())).sum();
         assert_eq!(dropped, 2);
-    }
-    #[tokio::test]
-    async fn packets_leave_in_their_order_many_at_once() {
-        let queue = Queue::of_packets();
-        let packets: Vec<Bytes> = (0..PACKETS_AT_ONCE + 1).map(|n| Bytes::from(n.to_string())).collect();
-        packets.iter().for_each(|packet| assert_eq!(queue.push(packet.clone()), 0));
-        assert_eq!(queue.pop().await, packets[..PACKETS_AT_ONCE]);
-        assert_eq!(queue.pop().await, packets[PACKETS_AT_ONCE..]);
     }
 }

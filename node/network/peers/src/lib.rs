@@ -29,7 +29,9 @@ pub mod invited;
 pub mod metrics;
 mod neighbours;
 mod news;
+mod opener;
 mod pace;
+mod packets;
 mod peers;
 mod publish;
 mod quic;
@@ -71,7 +73,8 @@ use tokio_util::task::TaskTracker;
 
 pub use self::addresses::AddressBook;
 pub use self::clock::ClockAnswer;
-pub use self::direct::{Frame, PACKET_BYTES_MAX, SendError};
+pub use self::direct::{Frame, SendError};
+pub use self::packets::IncomingPackets;
 pub use self::peers::{MemberInfo, MemberSet, Standing};
 pub use self::publish::PublishError;
 pub use self::reach::{ALONE_PROBLEM, ALONE_REMEDY, Reach, Settings as ReachSettings};
@@ -498,14 +501,6 @@ impl Endpoint {
     /// [`SendError`] says why it did not go out.
     pub async fn send_word(&self, to: SiteId, word: &DirectMessage) -> Result<(), SendError> {
         self.0.links.send_word(to, word).await
-    }
-
-    /// Puts a container's packet into a member's queue. It may be lost, as packets may.
-    ///
-    /// # Errors
-    /// [`SendError::NotMember`], [`SendError::Closed`].
-    pub fn send_packet(&self, to: SiteId, packet: Vec<u8>) -> Result<(), SendError> {
-        self.0.links.send_packet(to, packet.into())
     }
 
     /// Opens a stream to a connected member, or to any in a large mesh.

@@ -91,6 +91,9 @@ pub enum Protocol {
 /// The version of every protocol that all releases speak.
 const VERSION: u16 = 1;
 
+/// The version of [`Protocol::Packet`] that carries offloaded packets whole, in two lanes.
+pub(crate) const WHOLE_PACKETS: u16 = 2;
+
 /// A protocol in one of its versions.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Versioned(pub Protocol, pub u16);
@@ -133,7 +136,7 @@ impl Protocol {
         let all = all.map(|protocol| StreamVersions {
             name: Text::clipped(protocol.word()),
             oldest: VERSION,
-            newest: VERSION,
+            newest: if protocol == Self::Packet { WHOLE_PACKETS } else { VERSION },
             handoff: matches!(protocol, Self::Word | Self::Pull | Self::Pages | Self::Packet),
         });
         let precopy =
@@ -188,7 +191,9 @@ impl Protocol {
     /// reconnections.
     const fn streams_max(self) -> usize {
         match self {
-            Self::Ledger | Self::Word | Self::News | Self::Report | Self::Packet => 4,
+            Self::Ledger | Self::Word | Self::News | Self::Report => 4,
+            // One for each lane.
+            Self::Packet => 8,
             Self::Pull | Self::Volume => 24,
             // Followed logs and exec sessions hold theirs.
             Self::Command => 64,

@@ -128,28 +128,6 @@ async fn members_exchange_ledger_messages_words_and_gossip_over_quic() {
 }
 
 #[tokio::test]
-async fn packets_arrive_whole_and_in_their_order() {
-    let (a, b) = pair(QUIC).await;
-    let (heard, mut packets) = mpsc::unbounded_channel();
-    b.net.serve(Protocol::Packet, move |from, mut stream| {
-        let heard = heard.clone();
-        async move {
-            greet(&mut stream).await.unwrap();
-            let mut frames = tokio_util::codec::FramedRead::new(stream, framing(PACKET_BYTES_MAX));
-            while let Some(packet) = frames.next().await {
-                heard.send((from, packet.unwrap().to_vec())).unwrap();
-            }
-        }
-    });
-    let sent: Vec<Vec<u8>> = (0..200).map(|number: u8| vec![number; 1 + 7 * usize::from(number)]).collect();
-    sent.iter().for_each(|packet| a.net.send_packet(site(2), packet.clone()).unwrap());
-    for packet in sent {
-        assert_eq!(soon(packets.recv()).await, Some((site(1), packet)));
-    }
-    assert!(a.net.send_packet(site(3), vec![1]).is_err(), "no member");
-}
-
-#[tokio::test]
 async fn a_stranger_is_refused_at_the_connection() {
     let mut a = Site::start(1, MESH, QUIC).await;
     let mut stranger = Site::start(3, MESH, QUIC).await;

@@ -74,9 +74,8 @@ impl Routes {
         let Some(&OpenAttempt { winner, ref members, .. }) = self.attempts.get(offer) else { return Vec::new() };
         let (packets, net) = (self.packets.clone(), net.clone());
         // The overlay does not carry the packets for a LAN address.
-        let sink = PacketSink::new(move |packet| {
-            packets.is_for_container(packet) && net.send_packet(winner, packet.to_vec()).is_ok()
-        });
+        let sink =
+            PacketSink::new(move |packet| packets.is_for_container(packet) && net.send_packet(winner, packet).is_ok());
         members.iter().map(|(_, address)| (*address, sink.clone())).collect()
     }
 }

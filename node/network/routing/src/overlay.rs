@@ -21,45 +21,33 @@
 //! any time, and a member that spoofs its packets looks the same until the client sends again.
 
 mod attempts;
+mod carry;
 mod notice;
 mod return_paths;
+#[cfg(test)]
+mod tests;
 
 use std::collections::{HashMap, HashSet};
+use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
-use std::{fmt, io};
+use std::time::Instant;
 
-use futures::StreamExt;
-use godwit_access::gateway::Gateway;
 use godwit_containers::Range;
 use godwit_dataplane::outbound::{ECHO, ECHO_REPLY, Flow};
 use godwit_dataplane::tunnel::Tunnel;
-use godwit_net::metrics::Channel;
-use godwit_net::{Endpoint, PACKET_BYTES_MAX, PeerStream, Protocol, Refusal, Refusals, framing, greet};
 use godwit_protocol::{Address, SiteId};
 pub use notice::return_path_notice;
 use parking_lot::{Mutex, MutexGuard};
 use return_paths::ReturnPaths;
-use tokio::sync::{Notify, mpsc};
-use tokio_util::codec::FramedRead;
-use tracing::debug;
-
-/// The most packets from one peer that are handled as a batch.
-const AT_ONCE: usize = 128;
+use tokio::sync::Notify;
 
 /// The number of former sites that are remembered for each container.
 const FORMER_MAX: usize = 4;
 
 /// A container's clients are looked for in this many listings after their last sign: a packet may come while one is under way.
 const LISTINGS: u8 = 2;
-
-/// Retries, 1 ms apart, of a packet's source check. A packet may overtake the block or attachment that validates its source.
-const LOOKS: u32 = 250;
-
-/// After a site's packet has failed all retries of the source check, its packets get no retries for this long.
-const RETRY_COOLDOWN: Duration = Duration::from_secs(5);
 
 /// A handle to the overlay's forwarding tables. Clones share them.
 #[derive(Clone)]
@@ -83,23 +71,6 @@ impl Packets {
         Self { places: Arc::new(Mutex::new(places)), tunnel: Some(tunnel.clone()) }
     }
 
-    /// Starts forwarding packets between the tunnel device and other sites. Call it once, when the tables have the ledger's
-    /// containers: the packets that have waited for this process would be dropped before.
-    pub fn start(&self, net: &Endpoint, tunnel: &Tunnel, leaving: mpsc::Receiver<Vec<u8>>, vehicles: Gateway) {
-        tokio::spawn(self.clone().carry(net.clone(), leaving, vehicles.clone()));
-        tokio::spawn(self.clone().keep_flows(net.clone()));
-        let (served, tunnel, refusals) = (self.clone(), tunnel.clone(), net.refusals());
-        net.serve(Protocol::Packet, move |site, stream| {
-            let (packets, tunnel, refusals) = (served.clone(), tunnel.clone(), refusals.clone());
-            let vehicles = vehicles.clone();
-            async move {
-                if let Err(error) = packets.serve(site, stream, &tunnel, &refusals, &vehicles).await {
-                    debug!(%site, %error, "packets.stream_ended");
-                }
-            }
-        });
-    }
-
     /// Records the site at which a container runs or is arriving.
     pub fn container_at(&self, address: Address, site: SiteId) {
         self.places().container_at(address.0, site);
@@ -112,14 +83,8 @@ impl Packets {
     /// Delivers the packets that came ahead of a container, if it is here now.
     pub(crate) fn end_attempt(&self, address: Address) {
         let ahead = self.places().end_attempt(address.0);
-        let Some(tunnel) = &self.tunnel else { return };
-        if !ahead.is_empty() {
-            let mut entrance = tunnel.entrance();
-            tokio::spawn(async move {
-                for batch in ahead.chunks(AT_ONCE) {
-                    entrance.arrive(batch.iter().map(Vec::as_slice)).await;
-                }
-            });
+        if let Some(tunnel) = self.tunnel.clone().filter(|_| !ahead.is_empty()) {
+            tokio::spawn(async move { tunnel.arrive(ahead).await });
         }
     }
 
@@ -135,84 +100,6 @@ impl Packets {
     /// Replaces a site's id in the forwarding tables, after a key rotation.
     pub fn renamed(&self, old: SiteId, new: SiteId) {
         self.places().renamed(old, new);
-    }
-
-    async fn carry(self, net: Endpoint, mut leaving: mpsc::Receiver<Vec<u8>>, vehicles: Gateway) {
-        let send = |site, packet| net.send_packet(site, packet).map_err(io::Error::other);
-        while let Some(packet) = leaving.recv().await {
-            if vehicles.deliver(&packet, None) {
-                continue;
-            }
-            let onward = self.places().onward(&packet);
-            let sent = match onward {
-                Onward::To(site) => send(site, packet),
-                Onward::Ask(Some(site), _) if net.is_reachable(&site) => send(site, packet),
-                Onward::Ask(_, to) => Tunnel::pass_by(&packet, to),
-                Onward::Nowhere => Ok(()),
-            };
-            if let Err(error) = sent {
-                debug!(%error, "dropped a packet");
-            }
-        }
-    }
-
-    async fn serve(
-        &self,
-        site: SiteId,
-        mut stream: PeerStream,
-        tunnel: &Tunnel,
-        refusals: &Refusals,
-        vehicles: &Gateway,
-    ) -> io::Result<()> {
-        greet(&mut stream).await?;
-        let mut packets = FramedRead::new(stream, framing(PACKET_BYTES_MAX)).ready_chunks(AT_ONCE);
-        let (mut entrance, mut waited_in_vain) = (tunnel.entrance(), None::<Instant>);
-        while let Some(packets) = packets.next().await {
-            let (mut admitted, mut leases) = (Vec::with_capacity(packets.len()), Vec::new());
-            for packet in packets {
-                let packet = packet?;
-                refusals.metrics().receive(Channel::Packet, packet.len());
-                let Some(header) = Header::of(&packet) else {
-                    refusals.refuse(site, Refusal::Malformed);
-                    return Ok(());
-                };
-                if vehicles.deliver(&packet, Some(site)) {
-                    continue;
-                }
-                let may_retry = waited_in_vain.is_none_or(|at| at.elapsed() > RETRY_COOLDOWN);
-                let is_genuine = self.await_source(header, site, vehicles, if may_retry { LOOKS } else { 0 }).await;
-                if may_retry && !is_genuine {
-                    waited_in_vain = Some(Instant::now());
-                }
-                if is_genuine && self.places().admit(header, site) {
-                    match notice::parse(&packet) {
-                        Some(lease) => leases.push(lease),
-                        None if notice::is_ipv6(&packet) || self.places().take_ahead(header, site, &packet) => {}
-                        None => admitted.push(packet),
-                    }
-                } else {
-                    // The drop is not counted as misbehaviour: the peer may know of a container that this site does not know yet.
-                    refusals.metrics().drop_frame(Channel::Packet);
-                }
-            }
-            entrance.arrive(admitted.iter().map(|packet| &packet[..])).await;
-            self.renew(leases).await;
-        }
-        Ok(())
-    }
-
-    /// Whether `site` may send a packet with this source address. Retries the check up to `looks` times, 1 ms apart.
-    async fn await_source(&self, header: Header, site: SiteId, vehicles: &Gateway, looks: u32) -> bool {
-        for look in 0..=looks {
-            if look > 0 {
-                tokio::time::sleep(Duration::from_millis(1)).await;
-            }
-            let may_send = self.places().may_send(header, site);
-            if may_send || matches!(header.from, IpAddr::V4(from) if vehicles.is_attached(Address(from), site)) {
-                return true;
-            }
-        }
-        false
     }
 
     fn places(&self) -> MutexGuard<'_, Places> {
@@ -441,185 +328,3 @@ impl Datagram {
 const ICMP: u8 = 1;
 const TCP: u8 = 6;
 const UDP: u8 = 17;
-
-#[cfg(test)]
-mod tests {
-    use proptest::prelude::*;
-
-    use super::return_paths::CONNECTIONS_MAX;
-    use super::*;
-    use crate::tests::RANGE;
-
-    const ME: SiteId = SiteId([1; 32]);
-    const OTHER: SiteId = SiteId([2; 32]);
-    const GATEWAY: SiteId = SiteId([3; 32]);
-
-    /// The addresses of a local container, a container at another site, and a client outside the mesh.
-    const HERE: Ipv4Addr = Ipv4Addr::new(10, 50, 0, 2);
-    const THERE: Ipv4Addr = Ipv4Addr::new(10, 50, 0, 3);
-    const CLIENT: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 9);
-
-    fn places() -> Places {
-        let mut places = Places::new(ME, RANGE);
-        places.container_at(HERE, ME);
-        places.container_at(THERE, OTHER);
-        places
-    }
-
-    fn packet(from: Ipv4Addr, to: Ipv4Addr, ports: [u16; 2]) -> Vec<u8> {
-        let mut packet = vec![0; 40];
-        packet[0] = 0x45;
-        packet[3] = 40;
-        packet[9] = TCP;
-        packet[12..16].copy_from_slice(&from.octets());
-        packet[16..20].copy_from_slice(&to.octets());
-        packet[20..22].copy_from_slice(&ports[0].to_be_bytes());
-        packet[22..24].copy_from_slice(&ports[1].to_be_bytes());
-        packet
-    }
-
-    fn admitted(places: &mut Places, packet: &[u8], site: SiteId) -> bool {
-        places.admit(Header::of(packet).expect("a packet"), site)
-    }
-
-    #[test]
-    fn a_packet_for_a_container_goes_to_its_site_and_follows_it() {
-        let mut places = places();
-        let sent = packet(CLIENT, THERE, [5, 80]);
-        assert_eq!(places.onward(&sent), Onward::To(OTHER));
-        places.container_at(THERE, GATEWAY);
-        assert_eq!(places.onward(&sent), Onward::To(GATEWAY));
-        places.container_at(THERE, ME);
-        assert_eq!(places.onward(&sent), Onward::Nowhere);
-    }
-
-    #[test]
-    fn packets_that_come_ahead_of_a_container_wait_for_it_and_never_go_back() {
-        let (mut places, ahead) = (places(), packet(CLIENT, THERE, [1, 2]));
-        let header = Header::of(&ahead).unwrap();
-        for arrives in [false, true] {
-            assert!(places.take_ahead(header, OTHER, &ahead), "a late one of an earlier attempt");
-            places.begin_attempt(THERE, OTHER, ME);
-            assert!(places.take_ahead(header, OTHER, &ahead) && !places.take_ahead(header, GATEWAY, &ahead));
-            places.container_at(THERE, if arrives { ME } else { OTHER });
-            assert_eq!(places.end_attempt(THERE).len(), usize::from(arrives));
-        }
-        assert!(!places.take_ahead(header, OTHER, &ahead));
-    }
-
-    #[test]
-    fn the_winner_of_an_early_attempt_may_send_as_the_container_until_that_fails() {
-        let (mut places, header) = (places(), Header::of(&packet(THERE, HERE, [1, 2])).unwrap());
-        places.begin_attempt(THERE, OTHER, GATEWAY);
-        assert!(places.may_send(header, GATEWAY));
-        places.end_attempt(THERE);
-        assert!(!places.may_send(header, GATEWAY));
-    }
-
-    #[test]
-    fn who_speaks_first_after_a_move_asks_the_site_that_it_came_from() {
-        let mut places = places();
-        let reply = packet(THERE, CLIENT, [80, 5]);
-        assert_eq!(
-            places.onward(&packet(HERE, CLIENT, [80, 5])),
-            Onward::Ask(None, CLIENT.into()),
-            "it was always here"
-        );
-        places.container_at(THERE, ME);
-        assert_eq!(places.onward(&reply), Onward::Ask(Some(OTHER), CLIENT.into()));
-        // After the container has moved on, this site still passes its replies to the site that it came from.
-        places.container_at(THERE, GATEWAY);
-        assert_eq!(places.onward(&reply), Onward::To(OTHER));
-    }
-
-    #[test]
-    fn a_reply_goes_back_through_the_site_that_its_connection_came_through() {
-        let mut places = places();
-        let reply = packet(HERE, CLIENT, [80, 5]);
-        assert!(admitted(&mut places, &packet(CLIENT, HERE, [5, 80]), GATEWAY));
-        assert!(admitted(&mut places, &packet(CLIENT, HERE, [6, 80]), OTHER));
-        assert_eq!(places.onward(&reply), Onward::To(GATEWAY));
-        assert_eq!(places.onward(&packet(HERE, CLIENT, [80, 6])), Onward::To(OTHER));
-        let mut fragment = packet(HERE, CLIENT, [7, 7]);
-        fragment[7] = 185;
-        assert_eq!(places.onward(&fragment), Onward::To(OTHER), "as the last one to speak");
-        let mut first = reply;
-        first[6] = 0x20;
-        assert_eq!(
-            [first, fragment].map(|part| places.onward(&part)),
-            [Onward::To(GATEWAY); 2],
-            "as its first fragment"
-        );
-    }
-
-    #[test]
-    fn connections_outlive_a_change_of_the_key_of_the_site_that_they_go_through() {
-        let mut places = places();
-        places.container_at(THERE, ME);
-        assert!(admitted(&mut places, &packet(CLIENT, HERE, [5, 80]), OTHER));
-        places.renamed(OTHER, GATEWAY);
-        assert_eq!(places.onward(&packet(HERE, CLIENT, [80, 5])), Onward::To(GATEWAY));
-        let first = places.onward(&packet(THERE, CLIENT, [80, 6]));
-        assert_eq!(first, Onward::Ask(Some(GATEWAY), CLIENT.into()), "it came from there");
-    }
-
-    #[test]
-    fn a_container_is_known_by_its_ipv6_address_too() {
-        let mut places = places();
-        let six = |from: Ipv6Addr, to: Ipv6Addr| {
-            let mut packet = vec![0; 60];
-            (packet[0], packet[5], packet[6]) = (0x60, 20, TCP);
-            packet[8..24].copy_from_slice(&from.octets());
-            packet[24..40].copy_from_slice(&to.octets());
-            packet
-        };
-        let client = Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 9);
-        assert_eq!(places.onward(&six(client, RANGE.to_ipv6(THERE))), Onward::To(OTHER));
-        assert!(admitted(&mut places, &six(client, RANGE.to_ipv6(HERE)), GATEWAY));
-        assert_eq!(places.onward(&six(RANGE.to_ipv6(HERE), client)), Onward::To(GATEWAY));
-        assert!(!admitted(&mut places, &six(client, client), GATEWAY));
-    }
-
-    #[test]
-    fn what_is_neither_for_a_container_nor_from_one_is_not_admitted() {
-        let mut places = places();
-        let stranger = Ipv4Addr::new(198, 51, 100, 1);
-        assert!(!admitted(&mut places, &packet(CLIENT, stranger, [5, 22]), OTHER));
-        assert!(admitted(&mut places, &packet(THERE, CLIENT, [80, 5]), OTHER), "a reply to somebody here");
-        assert!(admitted(&mut places, &packet(THERE, HERE, [5, 80]), OTHER));
-        assert_eq!(places.return_paths.entries(), 0, "containers are found by their own addresses");
-    }
-
-    #[test]
-    fn no_other_site_reaches_the_services_of_this_one() {
-        let mut places = places();
-        let (gateway, everybody) = (RANGE.gateway(), Ipv4Addr::new(10, 50, 255, 255));
-        for to in [IpAddr::from(gateway), RANGE.to_ipv6(gateway).into(), everybody.into()] {
-            for from in [IpAddr::from(THERE), RANGE.to_ipv6(THERE).into(), CLIENT.into()] {
-                let header = Header { from, to, protocol: TCP, ports: [5, 22] };
-                assert!(!places.admit(header, OTHER), "{header:?}");
-            }
-        }
-    }
-
-    #[test]
-    fn ways_back_are_bounded_and_the_oldest_are_forgotten() {
-        let mut places = places();
-        let from = |number: usize| Ipv4Addr::from_bits(0xc633_0000 + u32::try_from(number).expect("few"));
-        for number in 0..4 * CONNECTIONS_MAX {
-            assert!(admitted(&mut places, &packet(from(number), HERE, [5, 80]), OTHER));
-            assert!(places.return_paths.entries() <= 2 * CONNECTIONS_MAX);
-        }
-        assert_eq!(places.onward(&packet(HERE, from(0), [80, 5])), Onward::Ask(None, from(0).into()));
-        assert_eq!(places.onward(&packet(HERE, from(4 * CONNECTIONS_MAX - 1), [80, 5])), Onward::To(OTHER));
-    }
-
-    proptest! {
-        #[test]
-        fn any_bytes_are_a_packet_or_none(bytes in proptest::collection::vec(any::<u8>(), 0..80)) {
-            if let Some(header) = Header::of(&bytes) {
-                prop_assert_eq!(header.answer().answer(), header);
-            }
-        }
-    }
-}

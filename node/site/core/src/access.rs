@@ -54,11 +54,11 @@ impl Access {
         states: States,
     ) -> (Self, mpsc::Receiver<Input>) {
         let (local, mut arriving) = mpsc::channel::<Bytes>(QUEUE_MAX);
-        let mut entrance = tunnel.entrance();
+        let tunnel = tunnel.clone();
         tokio::spawn(async move {
             let mut packets = Vec::new();
             while arriving.recv_many(&mut packets, BATCH).await > 0 {
-                entrance.arrive(packets.iter().map(|packet| &packet[..])).await;
+                tunnel.arrive(packets.iter().map(|packet| &packet[..])).await;
                 packets.clear();
             }
         });
@@ -127,7 +127,7 @@ impl gateway::Site for Outlets {
     fn send_packet(&self, to: SiteId, packet: Bytes) {
         if to == self.net.site() {
             drop(self.local.try_send(packet));
-        } else if let Err(error) = self.net.send_packet(to, packet.into()) {
+        } else if let Err(error) = self.net.send_packet(to, &packet[..]) {
             debug!(%error, "dropped a packet");
         }
     }

@@ -5,6 +5,7 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
+use godwit_dataplane::tunnel::Packet;
 use godwit_protocol::SiteId;
 
 use super::{Header, Places};
@@ -18,7 +19,7 @@ const BYTES_MAX: usize = 4 << 20;
 pub(super) struct Attempt {
     pub source: SiteId,
     pub winner: SiteId,
-    ahead: Vec<Vec<u8>>,
+    ahead: Vec<Packet>,
     bytes: usize,
 }
 
@@ -32,13 +33,13 @@ impl Places {
     }
 
     /// Returns the packets that came ahead of a container which is here now.
-    pub(super) fn end_attempt(&mut self, address: Ipv4Addr) -> Vec<Vec<u8>> {
+    pub(super) fn end_attempt(&mut self, address: Ipv4Addr) -> Vec<Packet> {
         let is_here = self.containers.get(&address).is_some_and(|place| place.at == self.me);
         self.attempts.remove(&address).filter(|_| is_here).map(|attempt| attempt.ahead).unwrap_or_default()
     }
 
     /// Takes a packet that `site` has sent ahead of its container. Returns whether it is one.
-    pub(super) fn take_ahead(&mut self, header: Header, site: SiteId, packet: &[u8]) -> bool {
+    pub(super) fn take_ahead(&mut self, header: Header, site: SiteId, packet: &Packet) -> bool {
         let attempt = self.range.to_ipv4(header.to).and_then(|address| self.attempts.get_mut(&address));
         let Some(attempt) = attempt.filter(|its| (its.source, its.winner) == (site, self.me)) else {
             // Its attempt has ended. The kernel would send it back, and it would come again.
@@ -46,7 +47,7 @@ impl Places {
         };
         if attempt.ahead.len() < PACKETS_MAX && attempt.bytes + packet.len() <= BYTES_MAX {
             attempt.bytes += packet.len();
-            attempt.ahead.push(packet.to_vec());
+            attempt.ahead.push(packet.detached());
         }
         true
     }

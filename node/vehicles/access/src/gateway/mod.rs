@@ -155,6 +155,12 @@ impl Gateway {
         self.table().attached(attachment)
     }
 
+    /// Whether a client has this address.
+    #[must_use]
+    pub fn is_client(&self, address: Address) -> bool {
+        self.table().is_client(address)
+    }
+
     /// Routes a packet of a local container, or one that came `from` another site, if it is addressed to a client.
     /// Returns whether it was.
     #[must_use]

@@ -234,6 +234,10 @@ impl Table {
         None
     }
 
+    pub fn is_client(&self, address: Address) -> bool {
+        self.state.client_at(&address).is_some()
+    }
+
     pub fn deliver(&mut self, packet: &[u8], from: Option<SiteId>) -> bool {
         let Some((source, destination)) = packet::addresses(packet) else { return false };
         let Some(client) = self.state.client_at(&destination) else { return false };
