@@ -269,7 +269,7 @@ impl Freeze<'_> {
 
     /// Adds the connections without a descriptor to the checkpoint, and returns the losses.
     async fn take_connections(&self, init: Init) -> Result<Vec<Obstacle>, ErrorKind> {
-        if let Err(error) = mute::mute(self.containers.config.range, self.deploy.address.0).await {
+        if let Err(error) = mute::mute(self.containers.routes.firewall(), self.deploy.address.0).await {
             tracing::warn!(container = %self.deploy.container, %error, "cannot mute the frozen container");
             let object = "has connections that are opening or closing, and nftables failed";
             return Ok(vec![Obstacle::of_container(object, "run `godwit doctor`, or use `migrate --force`").passing()]);

@@ -206,8 +206,9 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
     let history = admit_members(&context, &mut ledger);
     let (access, vehicles) =
         Access::start(&context.net, ledger.committed().clone(), &tunnel, context.metrics.clone(), states.clone());
-    let packets = Packets::start(&context.net, range, &tunnel, leaving, access.gateway.clone());
-    let routes = recover_routes(&context, packets, &history);
+    let packets = Packets::new(me, range, &tunnel, &context.config.run_dir);
+    let routes = recover_routes(&context, packets.clone(), &history);
+    packets.start(&context.net, &tunnel, leaving, access.gateway.clone());
 
     // Build the features that keep state on the event loop.
     let (tasks, finished, advances) = start_tasks(&context, server)?;
