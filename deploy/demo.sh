@@ -168,7 +168,7 @@ start_sites() {
   for site in "${sites[@]}"; do
     # Four sites share this machine's processors, so their load must not move a container, nor decline one that follows a client.
     setsid "$lab" exec "$site" godwit run --set cpu_threshold=1000 --set gossip_ms=1000 --set "position=${positions[$site]}" \
-      --set "api_listen=127.0.0.1:$dashboard_port" "$@" </dev/null >"$logs/$site.log" 2>&1 &
+      --set "api_listen=127.0.0.1:$dashboard_port" --set routed_networks=10.99.0.254/32 "$@" </dev/null >"$logs/$site.log" 2>&1 &
     disown
   done
   until_true 60 "all sites see each other" all_connected

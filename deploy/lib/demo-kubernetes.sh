@@ -10,7 +10,7 @@ join_clusters() {
   "$lab" up 2 --kubernetes --rate 1gbit --bin "$godwit"
   step "godwit up at the node of c1, and godwit join at that of c2"
   # These sites have no cgroup limits, so each measures the whole machine, whose load must not move the Pod.
-  local options=(--network lab --set cpu_threshold=1000 --set gossip_ms=1000) site
+  local options=(--network lab --set cpu_threshold=1000 --set gossip_ms=1000 --set routed_networks=10.99.0.254/32) site
   in_site s1 up --address 10.99.0.1 "${options[@]}"
   in_site s2 join "$(in_site s1 invite --json | jq -r .token)" --address 10.99.0.2 "${options[@]}"
   # A site of the lab has no systemd, through which godwit would do this.

@@ -16,6 +16,7 @@ mod cases;
 mod chaos;
 mod cleanup;
 mod clocks;
+mod closed;
 mod compose;
 mod compose_keys;
 mod compose_networks;

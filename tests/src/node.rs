@@ -21,6 +21,10 @@ use crate::wait::{LONG, until};
 /// The daemon's pid, as its site counts it.
 const PID: &str = "/run/godwit.pid";
 
+/// The lab's clients, on its backbone and on its access network, reach containers by a route to the range. This is a variable, because
+/// an earlier release refuses a setting that it does not know.
+const ROUTED: &str = "GODWIT_ROUTED_NETWORKS=10.99.0.254/32,10.98.0.0/16";
+
 /// Lines of a log that are shown when a test fails.
 const TAIL: usize = 25;
 
@@ -36,6 +40,8 @@ pub struct Node {
     /// Put before `godwit run`, for example a tracer.
     pub wrapper: Vec<String>,
     run_arguments: Arc<Mutex<Vec<String>>>,
+    /// Whether the daemon gets [`ROUTED`].
+    is_routed: bool,
     /// Where its API was reached last, on this machine.
     api: Arc<Mutex<Option<String>>>,
 }
@@ -72,6 +78,7 @@ impl Node {
     fn new(name: &str, place: Place, log: PathBuf) -> Self {
         Self {
             name: name.to_owned(),
+            is_routed: matches!(place, Place::Lab(_)),
             place,
             host: None,
             log,
@@ -93,6 +100,13 @@ impl Node {
     #[must_use]
     pub fn with_variables(mut self, variables: &[&str]) -> Self {
         self.wrapper = ["env"].iter().chain(variables).map(ToString::to_string).collect();
+        self
+    }
+
+    /// Leaves the mesh's range closed to the lab's clients, as it is by default.
+    #[must_use]
+    pub fn without_routed_networks(mut self) -> Self {
+        self.is_routed = false;
         self
     }
 
@@ -207,7 +221,8 @@ impl Node {
         };
         // The shell's pid, as the site counts it, becomes the daemon's.
         let mut command = self.command("sh");
-        command.args(["-euc", "echo $$ >\"$0\"; exec \"$@\"", &self.path(PID)]).args(&self.wrapper).arg(program);
+        command.args(["-euc", "echo $$ >\"$0\"; exec \"$@\"", &self.path(PID)]);
+        command.args(["env", ROUTED].into_iter().filter(|_| self.is_routed)).args(&self.wrapper).arg(program);
         command
             .args(["--config", &self.config(), "run"])
             .args(&*self.run_arguments.lock().expect("nobody panics with it"));

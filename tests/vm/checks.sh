@@ -71,6 +71,9 @@ start_site() {
   on "$1" 'cat >/etc/godwit/genesis.toml' <"$logs/genesis.toml"
   # Emulated CPUs are busy throughout, and a site would shed the container under test.
   on "$1" "printf '%s\n' 'deadline_scale = $DEADLINE_SCALE' 'cpu_threshold = 1000' >>/etc/godwit/godwit.toml"
+  # The last release refuses a setting that it does not know, but not a variable.
+  on "$1" 'cd /etc/systemd/system; mkdir -p godwit.service.d
+    printf "[Service]\nEnvironment=GODWIT_ROUTED_NETWORKS=192.0.2.0/24\n" >godwit.service.d/routed.conf; systemctl daemon-reload'
   on "$1" 'godwit doctor --fix >/dev/null 2>&1 || true; godwit doctor --json 2>/dev/null || true' >"$logs/g$1.doctor"
   expect "failed checks of g$1" clock "$(jq -r '.[] | select(.verdict == "fail") | .name' "$logs/g$1.doctor")"
   on "$1" 'systemctl --quiet enable --now godwit'

@@ -74,7 +74,7 @@ a_pod_moves_between_clusters() {
 
   say "godwit up and join"
   # Kubernetes alone fills the emulated CPUs, and a site would shed the Pod under test.
-  local n options="--set deadline_scale=$DEADLINE_SCALE --set cpu_threshold=1000"
+  local n options="--set deadline_scale=$DEADLINE_SCALE --set cpu_threshold=1000 --set routed_networks=192.0.2.0/24"
   on 1 "godwit up --address 192.0.2.1 $options" >"$logs/g1.up" 2>&1 || die "godwit up: $(tail -n 5 "$logs/g1.up")"
   on 2 "godwit join $(on 1 'godwit invite --json' | jq -r .token) --address 192.0.2.2 $options" >"$logs/g2.up" 2>&1 ||
     die "godwit join: $(tail -n 5 "$logs/g2.up")"

@@ -60,7 +60,7 @@ found_mesh_with_guest() {
   at s1 'godwit genesis create --name harbour --clock-bound-ms 5000 -' <"$logs/members" >"$logs/genesis.toml"
   for site in s1 g2; do
     at "$site" 'cat >/etc/godwit/genesis.toml' <"$logs/genesis.toml"
-    printf '%s\n' 'engine = "runc"' "deadline_scale = $DEADLINE_SCALE" 'cpu_threshold = 1000' |
+    printf '%s\n' 'engine = "runc"' "deadline_scale = $DEADLINE_SCALE" 'cpu_threshold = 1000' "routed_networks = ['$subnet.0/24']" |
       at "$site" 'cat >>/etc/godwit/godwit.toml; setsid --fork godwit run </dev/null &>/var/log/godwit.log'
   done
   eventually "s1 hears g2" guest_has_room

@@ -22,7 +22,7 @@ shutdowns_drain() {
 # Only `up` and `join` write the settings by which a shutdown drains and containers return.
 join_mesh() {
   say "founding a mesh"
-  local settings="--set deadline_scale=$DEADLINE_SCALE --set cpu_threshold=1000"
+  local settings="--set deadline_scale=$DEADLINE_SCALE --set cpu_threshold=1000 --set routed_networks=192.0.2.0/24"
   settings+=" --set lan_addresses=$LAN_ADDRESS/32 --set shutdown_drain_s=$DRAIN_SECONDS"
   {
     on 1 "godwit up $settings" && on 1 'godwit invite' | on 2 "godwit join $settings -"

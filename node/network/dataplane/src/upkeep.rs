@@ -12,7 +12,6 @@ use nix::libc;
 use socket2::{Domain, Socket, Type};
 
 use super::conntrack;
-use crate::Error;
 
 /// The longest time between two checks.
 const TRUSTED: Duration = Duration::from_secs(300);
