@@ -117,6 +117,9 @@ pub enum Command {
         #[arg(long)]
         criu: Option<PathBuf>,
     },
+    /// Relay the site's published ports from IPv6; started by the site
+    #[command(name = helpers::RELAY, hide = true)]
+    RelayPorts,
     /// Check this machine: engine, CRIU, kernel, clock, ports, permissions, disk
     Doctor(doctor::DoctorArgs),
     /// Stop this site's containers and undo its changes to the host, before uninstalling

@@ -114,6 +114,10 @@ fn helper(command: &Command) -> Option<ExitCode> {
             godwit_containers::migration::helpers::take_name(c"godwit-allocate");
             godwit_containers::migration::file_sync::serve_allocations().map_err(anyhow::Error::from)
         }
+        Command::RelayPorts => {
+            godwit_containers::migration::helpers::take_name(c"godwit-relay");
+            godwit_containers::migration::helpers::run_relay().map_err(anyhow::Error::from)
+        }
         Command::TakeConnections { pid, dir } => {
             godwit_containers::migration::helpers::take_name(c"godwit-tcp");
             godwit_containers::migration::connections::run_helper(*pid, dir).map_err(anyhow::Error::from)
@@ -185,6 +189,7 @@ pub async fn run(cli: Cli) -> Result<(), CliError> {
         Command::HoldDump { .. }
         | Command::GuardPages { .. }
         | Command::AllocatePages
+        | Command::RelayPorts
         | Command::TakeConnections { .. } => Ok(()),
         Command::Status => status::status(&api()?, out).await,
         Command::Health => status::health(&api()?, out).await,

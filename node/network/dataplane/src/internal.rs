@@ -4,7 +4,7 @@
 //! site, so the rules go by the port's number in the container.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use super::NOTICE_PORT;
 use super::firewall::hook;
@@ -28,29 +28,32 @@ pub(super) fn chains(
     if containers.is_empty() {
         return String::new();
     }
-    let served = containers.iter().flat_map(|(address, ports)| {
-        ports.iter().map(move |(protocol, port)| format!("{address} . {protocol} . {port}"))
-    });
+    let served = |own: &dyn Fn(Ipv4Addr) -> IpAddr| -> BTreeSet<String> {
+        let of = |address: IpAddr, (protocol, port): &(Protocol, u16)| format!("{address} . {protocol} . {port}");
+        containers.iter().flat_map(|(four, ports)| Vec::from_iter(ports.iter().map(|it| of(own(*four), it)))).collect()
+    };
     let sets = [
         set("set", "internal4", "ipv4_addr", containers.keys()),
         set("set", "internal6", "ipv6_addr", containers.keys().map(|address| range.to_ipv6(*address))),
         set("set", "lan-addresses", "ipv4_addr", lan_addresses),
-        set("set", "served", "ipv4_addr . inet_proto . inet_service", served.collect::<BTreeSet<_>>()),
+        set("set", "served", "ipv4_addr . inet_proto . inet_service", served(&IpAddr::V4)),
+        set("set", "served6", "ipv6_addr . inet_proto . inet_service", served(&|four| range.to_ipv6(four).into())),
     ]
     .concat();
     let (six, gateway, dns) = (format!("{}/64", range.six), range.gateway(), godwit_dns::PORT);
     let (by_port, forward, input) = (super::detour::through_port(), hook::ISOLATION_FORWARD, hook::ISOLATION_INPUT);
-    let from_port = "ip saddr . meta l4proto . th sport @served";
-    let replies = format!(
-        "ct direction reply accept\n{from_port} meta l4proto udp accept\n{from_port} tcp flags & (syn | ack) != syn accept"
-    );
+    let from_ports = [("ip", "served"), ("ip6", "served6")].map(|(ip, served)| {
+        let from_port = format!("{ip} saddr . meta l4proto . th sport @{served}");
+        format!("{from_port} meta l4proto udp accept\n{from_port} tcp flags & (syn | ack) != syn accept")
+    });
+    let replies = format!("ct direction reply accept\n{}", from_ports.join("\n"));
     // With `br_netfilter`, multicast between the bridge's ports passes the hook `forward`.
     format!(
         "{sets}chain refuse {{\n{REJECT}\n}}\n\
          chain leaving {{\n{replies}\n{by_port} goto refuse\nip daddr @lan-addresses goto refuse\n\
          ip daddr {range} accept\nip6 daddr {six} accept\noifname {BRIDGE} accept\ngoto refuse\n}}\n\
          chain entering {{\n{by_port} accept\nct state related accept\niifname {BRIDGE} accept\n\
-         ip daddr . meta l4proto . th dport @served accept\ndrop\n}}\n\
+         ip daddr . meta l4proto . th dport @served accept\nip6 daddr . meta l4proto . th dport @served6 accept\ndrop\n}}\n\
          chain to-host {{\n{replies}\nmeta l4proto ipv6-icmp accept\n\
          ip daddr {gateway} meta l4proto {{ tcp, udp }} th dport {dns} accept\nip daddr {gateway} udp dport {NOTICE_PORT} accept\ngoto refuse\n}}\n\
          chain internal-forward {{\n{forward}\n\

@@ -43,6 +43,7 @@ pub mod packet_buffer;
 mod port;
 pub mod ports;
 mod range;
+pub mod relay;
 mod reply_routing;
 pub mod reservation;
 pub mod resolver;

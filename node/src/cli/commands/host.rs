@@ -101,7 +101,9 @@ async fn clear_site(config: &Config) -> Result<usize, CliError> {
     let (range, run) = (engine.range, engine.run.clone());
     let stopped = teardown::stop_containers(&LazyRuntime::new(config.engine.clone(), engine)).await;
     teardown::clear_namespaces(&run);
+    let relay = godwit_dataplane::relay::stop(&run).await;
     teardown::clear_kernel(&config.engine, range).await.map_err(failed("remove the site's network settings"))?;
+    relay.map_err(failed("end the process godwit-relay"))?;
     stopped.map_err(failed("stop the site's containers"))
 }
 

@@ -30,6 +30,8 @@ pub const DNS_FALLBACK: &str = "type nat hook prerouting priority dstnat - 1;";
 pub const MARK_REPLIES: &str = "type filter hook prerouting priority dstnat + 10;";
 /// After [`MARK_REPLIES`], which clears the marks.
 pub const HOLD_SYNS: &str = "type filter hook prerouting priority dstnat + 11;";
+/// After [`MARK_REPLIES`], which it overrides.
+pub const RELAY_REPLIES: &str = "type filter hook prerouting priority dstnat + 12;";
 
 // To the host.
 
@@ -51,6 +53,7 @@ pub const UNTRACKED_OUTPUT: &str = "type filter hook output priority raw;";
 pub const MARK_RESETS: &str = "type route hook output priority mangle;";
 pub const DETOURS_OUTPUT: &str = "type nat hook output priority -106;";
 pub const PORTS_OUTPUT: &str = "type nat hook output priority -105;";
+pub const RELAY_OUTPUT: &str = "type filter hook output priority filter;";
 
 // After routing.
 

@@ -10,6 +10,9 @@ pub const CHECKED: u32 = 0x0400_0000;
 /// iptables is to accept this packet of a [LAN address](crate::lan).
 pub const LAN: u32 = 0x2000_0000;
 
+/// The packet is a container's reply to the [relay](crate::relay). It is of IPv6, which has no LAN addresses.
+pub const RELAYED: u32 = LAN;
+
 /// The packet is a container's reply that returns through the tunnel.
 pub const REPLY: u32 = 0x4000_0000;
 

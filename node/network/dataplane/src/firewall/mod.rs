@@ -20,7 +20,8 @@ mod transactions;
 mod wanted;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::path::Path;
+use std::sync::{Arc, OnceLock};
 
 pub use access::Access;
 pub use ipnet::IpNet;
@@ -32,6 +33,7 @@ use transactions::Transactions;
 pub(crate) use wanted::{Family, Wanted};
 
 use crate::netlink::failed;
+use crate::relay::{self, Relay};
 use crate::{Error, Range, nft, reply_routing};
 
 /// A handle to the site's rules.
@@ -50,6 +52,7 @@ struct Shared {
     tunnel: tokio::sync::Mutex<Option<u32>>,
     /// Why each kind of rules is incomplete, as of the keeper's last round.
     failures: Mutex<BTreeMap<&'static str, String>>,
+    relay: OnceLock<Relay>,
 }
 
 impl Firewall {
@@ -63,6 +66,7 @@ impl Firewall {
             transactions,
             tunnel: Default::default(),
             failures: Mutex::default(),
+            relay: OnceLock::new(),
         };
         Self { range, shared: Arc::new(shared) }
     }
@@ -72,6 +76,17 @@ impl Firewall {
     pub fn with_access(self, access: Access) -> Self {
         self.note(|wanted| wanted.access = Some(access));
         self
+    }
+
+    /// Has the ports answer over IPv6 too.
+    #[must_use]
+    pub fn with_relay(self, run_dir: &Path, start: relay::Start) -> Self {
+        self.shared.relay.get_or_init(|| Relay::new(run_dir, self.range, start));
+        self
+    }
+
+    pub fn relay(&self) -> Option<&Relay> {
+        self.shared.relay.get()
     }
 
     pub const fn range(&self) -> Range {

@@ -23,8 +23,14 @@ pub(crate) const HELD_SYNS: u8 = 102;
 /// The routing table that leads into the tunnel.
 const REPLIES: u8 = 103;
 
+/// The routing table of IPv6 that delivers all packets to this host, for the [relay](crate::relay).
+const RELAYED: u8 = 105;
+
 const MAIN: u8 = 254;
 const LOCAL: u8 = 255;
+
+/// The index of the device `lo`.
+const LOOPBACK: u32 = 1;
 
 /// The priority of the first rule, unless another program's rule is in the way.
 const FIRST: u32 = 101;
@@ -47,13 +53,17 @@ struct Rule {
 
 /// The rules of one family, in their order.
 fn wanted(range: Prefix) -> Vec<Rule> {
-    vec![
+    let mut rules = vec![
         // This table has routes only for containers' addresses, which may be LAN addresses.
         Rule { mark: Some(mark::HELD_SYN), table: HELD_SYNS, ..Rule::default() },
         Rule { from: Some(range), mark: Some(mark::REPLY), table: REPLIES, to: None },
         // A VPN's table may have a default route, or one for the range.
         Rule { to: Some(range), table: MAIN, ..Rule::default() },
-    ]
+    ];
+    if range.0.is_ipv6() {
+        rules.push(Rule { from: Some(range), mark: Some(mark::RELAYED), table: RELAYED, to: None });
+    }
+    rules
 }
 
 impl Rule {
@@ -168,6 +178,11 @@ pub(super) async fn add_routes(handle: &Handle, range: Range, tunnel: Option<u32
                 Err(rtnetlink::Error::NetlinkError(error)) if error.raw_code() == -nix::libc::EEXIST => {}
                 added => added.map_err(failed("add the route into the tunnel"))?,
             }
+        }
+        if family == AddressFamily::Inet6 {
+            // It fails if it exists, or if loopback has no IPv6. The relay then falls back to IPv4.
+            let local = default_route(family, RELAYED.into()).kind(RouteType::Local).output_interface(LOOPBACK);
+            drop(handle.route().add(local.build()).execute().await);
         }
     }
     Ok(())

@@ -112,6 +112,7 @@ impl Wanted {
         tables.extend(self.bridge.map(|own| setup::frames_table(range, own)));
         tables.extend(self.name_server.map(|upstream| resolver::fallback_table(range, upstream)));
         tables.extend(self.ports.iter().flat_map(|ports| ports.render(range)));
+        tables.extend(self.ports.iter().map(|ports| crate::relay::rules::table(range, ports)));
         tables.extend(self.detours.iter().flat_map(|detours| detour::tables(detours)));
         tables.extend(self.isolation.iter().flatten().cloned());
         tables.extend(self.lan_addresses.iter().map(|(address, its)| lan::rules(range, *address, its.as_ref())));

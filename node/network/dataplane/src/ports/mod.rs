@@ -5,7 +5,7 @@
 //! its replies could then bypass this site: a client that is a site's host or a container gets this site's address as its source.
 //!
 //! Invariant: the site that has translated a connection keeps its conntrack entry, until the connection ends or its row goes.
-//! Non-goal: IPv6. The rules leave out IPv6 addresses.
+//! Non-goal: IPv6. The [relay](crate::relay) serves the same rows there.
 
 pub mod flows;
 pub mod released;
@@ -76,7 +76,11 @@ impl Firewall {
     /// # Errors
     /// [`Error::Network`] if the kernel refuses the rules.
     pub async fn set_ports(&self, ports: PortTable) -> Result<(), Error> {
-        self.update(SECTION, |wanted| wanted.ports = Some(ports)).await
+        let updated = self.update(SECTION, |wanted| wanted.ports = Some(ports.clone())).await;
+        if let Some(relay) = self.relay() {
+            relay.set(&ports).await;
+        }
+        updated
     }
 
     /// Ends the UDP flows that have begun while the rules were missing, and would go on past the containers.

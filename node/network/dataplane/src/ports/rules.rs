@@ -48,10 +48,14 @@ impl PortTable {
         [translation(range, &places, listeners_first), self.sources(range), loopback(range, &places)].concat()
     }
 
+    /// The address under which containers see this site. A machine on its own may have none yet.
+    pub(crate) fn source(&self, range: Range) -> Ipv4Addr {
+        if self.site.is_loopback() || self.site.is_unspecified() { range.gateway() } else { self.site }
+    }
+
     /// The rules that give this site's address to the clients whose replies would otherwise stay at the container's site.
     fn sources(&self, range: Range) -> String {
-        // A machine on its own may have no address yet.
-        let source = if self.site.is_loopback() || self.site.is_unspecified() { range.gateway() } else { self.site };
+        let source = self.source(range);
         let clients = [format!("ip saddr {range}").as_str(), "ip saddr @sites", "fib saddr type local"]
             .map(|client| format!("{} ip daddr {range} {client} snat to {source}\n", through_port()));
         let sites = set("set", "sites", "ipv4_addr", &self.sites);

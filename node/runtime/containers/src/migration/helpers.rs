@@ -1,8 +1,10 @@
-//! Commands for the helper processes: the holder of a dump and the guard of missing pages, which outlive the site's process, and
-//! the allocator of tmpfs pages. Each is a hidden subcommand of this program.
+//! Commands for the helper processes: the holder of a dump, the guard of missing pages and the relay, which outlive the site's
+//! process, and the allocator of tmpfs pages. Each is a hidden subcommand of this program.
 
 use std::ffi::CStr;
 use std::io;
+use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::net::UnixListener;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
@@ -10,6 +12,7 @@ use std::time::{Duration, Instant};
 pub use godwit_checkpoint::pages::guard;
 use godwit_checkpoint::pages::guard_at;
 use godwit_os::deadline::scaled;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// A guard listens within milliseconds; on a machine that is busy with everything else, within seconds.
 const STARTING: Duration = Duration::from_secs(10);
@@ -79,6 +82,26 @@ pub(super) fn start_guard(config: &guard::Config) -> io::Result<()> {
     }
     let reap = move || drop(child.wait());
     std::thread::Builder::new().name("guard".into()).spawn(reap).map(drop)
+}
+
+/// Answers the site's ports over IPv6: see [`godwit_dataplane::relay`].
+pub const RELAY: &str = "relay-ports";
+
+/// Starts the relay, with its control socket as its standard input. It reports through that alone.
+pub fn start_relay(control: UnixListener) -> io::Result<()> {
+    let mut child = helper(RELAY).stdin(OwnedFd::from(control)).stderr(Stdio::null()).current_dir("/").spawn()?;
+    std::thread::Builder::new().name("relay".into()).spawn(move || drop(child.wait())).map(drop)
+}
+
+/// The relay's process. Unlike the other helpers it heeds SIGTERM, so that it delays no shutdown.
+pub fn run_relay() -> io::Result<()> {
+    let _ = nix::unistd::setsid();
+    let files = getrlimit(Resource::Nofile);
+    let _ = setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files });
+    let control = io::stdin().as_fd().try_clone_to_owned()?;
+    // The socket must close when the relay stops listening, before this process has ended.
+    nix::unistd::dup2_stdin(std::fs::File::open("/dev/null")?)?;
+    godwit_dataplane::relay::run(control.into())
 }
 
 /// Names this process for `ps` and systemd's messages. The kernel names it `exe`, after `SELF`.

@@ -177,6 +177,11 @@ impl Parts {
             problem: format!("a firewall rule or route of Godwit's is missing: {problem}"),
             remedy: Some("the site keeps trying to restore it; `godwit doctor` checks nft and iptables".to_owned()),
         }));
+        let unrelayed = self.context.runtime.firewall().relay().map(|relay| relay.problems()).unwrap_or_default();
+        problems.extend(unrelayed.into_iter().map(|problem| Problem {
+            problem,
+            remedy: Some("if another program has the port (`ss -6tulpn`), stop it; the site keeps trying".to_owned()),
+        }));
         problems.extend(self.context.outdated_pods.lock().values().cloned());
         problems.extend(godwit_daemon_core::lan::problems(&self.context, state));
         let (twins, former_twins) = godwit_daemon_core::identity::twins(&self.context);

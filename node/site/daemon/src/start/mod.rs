@@ -585,7 +585,9 @@ pub fn engine_config(config: &Config, genesis: &VersionedGenesis, tunnel: Tunnel
         mesh,
         range,
         tunnel,
-        firewall: Firewall::new(range).with_access(firewall::Access { routed: config.routed_networks.clone(), node }),
+        firewall: Firewall::new(range)
+            .with_access(firewall::Access { routed: config.routed_networks.clone(), node })
+            .with_relay(&config.run_dir, godwit_containers::migration::helpers::start_relay),
     }
 }
 
