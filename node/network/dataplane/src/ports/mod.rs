@@ -29,7 +29,7 @@ pub struct PortTable {
     /// This site's address. It need not be one of the host's.
     pub site: Ipv4Addr,
     /// The addresses of all sites.
-    pub sites: BTreeSet<Ipv4Addr>,
+    pub sites: BTreeSet<IpAddr>,
     /// The containers that are stopped here. Their new connections are refused at once, also those from other sites.
     pub refused: BTreeSet<Ipv4Addr>,
 }

@@ -58,7 +58,7 @@ impl PortTable {
         let source = self.source(range);
         let clients = [format!("ip saddr {range}").as_str(), "ip saddr @sites", "fib saddr type local"]
             .map(|client| format!("{} ip daddr {range} {client} snat to {source}\n", through_port()));
-        let sites = set("set", "sites", "ipv4_addr", &self.sites);
+        let sites = set("set", "sites", "ipv4_addr", self.sites.iter().filter(|site| site.is_ipv4()));
         format!("{sites}chain sources {{\n{}\n{}}}\n", hook::PORT_SOURCES, clients.concat())
     }
 

@@ -17,7 +17,7 @@ mod tests;
 mod udp;
 mod ways;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs::Permissions;
 use std::io;
 use std::net::{IpAddr, Ipv6Addr, SocketAddrV4, SocketAddrV6};
@@ -86,8 +86,8 @@ impl Wanted {
             }
         }
         ports.retain(|_, servers| !servers.kept.is_empty());
-        let mesh =
-            ways::Mesh { range, has_ipv6: ipv6::is_enabled(), site: table.source(range), sites: BTreeSet::new() };
+        let sites = table.sites.iter().filter_map(as_ipv6).collect();
+        let mesh = ways::Mesh { range, has_ipv6: ipv6::is_enabled(), site: table.source(range), sites };
         let mesh = (!ports.is_empty()).then_some(mesh);
         Self { release: env!("CARGO_PKG_VERSION").to_owned(), mesh, ports: ports.into_iter().collect() }
     }
@@ -101,9 +101,12 @@ impl Servers {
     }
 }
 
-fn ipv6_addresses(row: &Row) -> Vec<Ipv6Addr> {
-    let six = |address: &IpAddr| if let IpAddr::V6(six) = address { Some(*six) } else { None };
-    if row.addresses.is_empty() { vec![Ipv6Addr::UNSPECIFIED] } else { row.addresses.iter().filter_map(six).collect() }
+fn ipv6_addresses(Row { addresses, .. }: &Row) -> Vec<Ipv6Addr> {
+    if addresses.is_empty() { vec![Ipv6Addr::UNSPECIFIED] } else { addresses.iter().filter_map(as_ipv6).collect() }
+}
+
+const fn as_ipv6(address: &IpAddr) -> Option<Ipv6Addr> {
+    if let IpAddr::V6(six) = address { Some(*six) } else { None }
 }
 
 /// The daemon's handle to the relay. The process goes on when this is dropped.

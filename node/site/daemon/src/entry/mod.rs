@@ -9,7 +9,7 @@ mod members;
 mod wanted;
 
 use std::collections::{BTreeSet, HashSet};
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -148,12 +148,12 @@ impl EntryKeeper {
     }
 
     /// The addresses of all sites, from their member lines and their gossip.
-    fn hosts(&self, state: &State) -> BTreeSet<Ipv4Addr> {
+    fn hosts(&self, state: &State) -> BTreeSet<IpAddr> {
         let lines = state.members().flat_map(|member| member.addresses.iter());
-        let listed = lines.filter_map(|line| line.as_str().strip_prefix("/ip4/")?.split('/').next()?.parse().ok());
+        let listed = lines.filter_map(|line| line.as_str().split('/').nth(2)?.parse().ok());
         let snapshot = self.snapshots.0.borrow().clone();
         let peers = snapshot.iter().flat_map(|snapshot| snapshot.observed.sites.values());
-        peers.filter_map(|peer| Some(peer.resources.as_ref()?.address.0)).chain(listed).collect()
+        peers.filter_map(|peer| Some(peer.resources.as_ref()?.address.0.into())).chain(listed).collect()
     }
 }
 

@@ -80,7 +80,7 @@ pub(super) struct Claims {
     substitutes: Vec<(Substitute, bool)>,
     /// This site's address, once the daemon has given it.
     pub site: Option<Ipv4Addr>,
-    pub sites: BTreeSet<Ipv4Addr>,
+    pub sites: BTreeSet<IpAddr>,
 }
 
 impl Claims {

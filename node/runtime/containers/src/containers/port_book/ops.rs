@@ -62,7 +62,7 @@ pub struct WantedPorts {
     /// This site's address.
     pub source: Ipv4Addr,
     /// The addresses of all sites.
-    pub hosts: BTreeSet<Ipv4Addr>,
+    pub hosts: BTreeSet<IpAddr>,
 }
 
 /// A home or entry port.
