@@ -5,7 +5,7 @@ use std::sync::Once;
 
 use godwit_api::resolve::is_id_prefix;
 use godwit_api::view::{ContainerView, Deploy, SiteView, VolumeList, VolumeState, VolumeView};
-use godwit_options::is_unnamed_of;
+use godwit_options::{PORT_HOME, is_unnamed_of};
 use godwit_protocol::SiteId;
 use reqwest::Method;
 
@@ -224,10 +224,25 @@ pub async fn follow_volumes(
     passes_on: impl Fn(&str) -> bool,
     out: Out,
 ) -> Result<(), CliError> {
+    let is_for_here =
+        deploy.site.is_none() && deploy.constraints.sites.is_empty() && deploy.constraints.require.is_empty();
     match locate_volumes(api, deploy, passes_on, out).await? {
         Some(volume) if is_foreign(api, volume.site).await? => Err(left_behind(&volume)),
+        _ if is_for_here => keep_ports_here(api, deploy).await,
         _ => Ok(()),
     }
+}
+
+/// Makes the command's site the home of a deployment's ports, if only its volumes have sent it elsewhere.
+async fn keep_ports_here(api: &ApiClient, deploy: &mut Deploy) -> Result<(), CliError> {
+    let has_ports = !deploy.ports.is_empty() || !deploy.options.network.any_ports.is_empty();
+    let Some(site) = deploy.site.as_ref().filter(|_| has_ports) else { return Ok(()) };
+    let sites: Vec<SiteView> = api.get(&["v1", "sites"], &[]).await?;
+    let here = sites.into_iter().find(|one| one.local && one.capacity.as_ref().is_some_and(|has| has.accepting));
+    if let Some(here) = here.filter(|here| here.name != *site && here.site.to_string() != *site) {
+        deploy.options.labels.entry(PORT_HOME.to_owned()).or_insert(here.name);
+    }
+    Ok(())
 }
 
 fn left_behind(VolumeView { name, site_name, state, .. }: &VolumeView) -> CliError {
