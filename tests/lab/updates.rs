@@ -326,7 +326,7 @@ fn a_member_of_a_group_is_updated_alone() -> Result<()> {
         home.say(&words(&format!("update web --image app:{version} -p {port}:80 --remove-port {}", port - 1)))?;
         fails(home, &format!("update web --image {SICK} -p 9000:80"), "did not become healthy")?;
         let rules = owner.site().shell("nft list ruleset")?;
-        ensure!(rules.contains(&format!("dport {port} dnat")) && !rules.contains("dport 9000"), "{rules}");
+        ensure!(rules.contains(&format!("tcp . {port} : ")) && !rules.contains("tcp . 9000 "), "{rules}");
         ensure!(home.show(&["logs", "side"])? == log, "the other member has restarted");
         for name in ["web", "side"] {
             let now = interface(name)?;

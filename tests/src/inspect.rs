@@ -150,7 +150,6 @@ const RUNC_ONE_EACH: &[(&str, &str)] = &[
 
 /// Each prints what must not be there where no container runs.
 const AWAY: &[(&str, &str)] = &[
-    ("published ports", "nft list tables ip | grep godwit-runc-"),
     ("sheltered files", "find /var/lib/docker/godwit -mindepth 3 -maxdepth 3 2>/dev/null"),
     ("mirrors of volumes", "grep -o '/var/lib/docker/volumes/[^ /]*/godwit' /proc/mounts"),
     ("edits of devices", "ls /run/godwit/devices 2>/dev/null"),

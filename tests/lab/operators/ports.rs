@@ -24,6 +24,11 @@ pub fn a_former_port_is_kept_for_its_tenant(lab: &Resolvers) -> Result<()> {
     }
 
     admin.say(&["stop", &shop.container])?;
+    // Without an interface at its address, the clients would wait and then get "No route to host".
+    for site in [2, 3] {
+        let dial = format!("bash -c ': </dev/tcp/{}/9001' 2>&1 | grep refused", mesh.node(site).site().address());
+        mesh.until("a stopped container's port refuses clients", LONG, |_| mesh.node(4).site().shell(&dial))?;
+    }
     lab.expect_refusal("--tenant other --name beside-stopped --site s2 -p 9001:8080", "port 9001");
 
     mesh.node(3).power_cycle()?;
@@ -47,13 +52,22 @@ pub fn a_guest_gets_no_port_of_the_site(lab: &Resolvers) -> Result<()> {
     // The site opens this port only once a vehicle is enrolled.
     lab.expect_refusal("--tenant acme --name access -p 4102:8080/udp", "port 4102");
 
-    // With runc a published port has no socket, so a server of the host can start on it.
+    // A server of the host can start on a published port only while Godwit is down, and then keeps it.
     lab.deploy(1, "musl", "--tenant acme --name early --site s3 -p 8080:8080")?;
     ensure!(served_by(lab, 3, 8080)? == "early");
-    let site = lab.mesh.node(3).site();
+    let (node, site) = (lab.mesh.node(3), lab.mesh.node(3).site());
+    site.shell(&format!("timeout 10 {PROGRAM} serve 2>&1 | grep -i 'in use'"))?;
+    node.stop()?;
     site.shell(&format!("setsid {PROGRAM} serve </dev/null >/dev/null 2>&1 &"))?;
-    let host =
-        lab.mesh.until("the host serves", LONG, |_| site.shell(&format!("{PROGRAM} call 127.0.0.1 8080 host")))?;
-    ensure!(served_by(lab, 3, 8080)? == host, "a container gets the clients of the host's server");
-    Ok(())
+    let host = lab.mesh.until("the host's server has the clients from outside", LONG, |_| {
+        let server = served_by(lab, 3, 8080)?;
+        ensure!(server != "early", "the container has them");
+        Ok(server)
+    })?;
+    node.start()?;
+    lab.mesh.until("it has those of the host too", LONG, |_| {
+        ensure!(site.shell(&format!("{PROGRAM} call 127.0.0.1 8080 host"))? == host, "the container has them");
+        Ok(())
+    })?;
+    lab.mesh.until("health reports the port", LONG, |_| node.complains("is not published")).map(drop)
 }

@@ -4,7 +4,7 @@ use anyhow::{Context, Result, ensure};
 use godwit_tests::genesis::Settings;
 use godwit_tests::mesh::Load;
 use godwit_tests::wait::LONG;
-use godwit_tests::workload::IMAGE;
+use godwit_tests::workload::{IMAGE, Workload};
 use godwit_tests::{Mesh, Node};
 
 use super::{COPIED, NAME, RARELY, Scene, UNCOPIED, docker_mesh, runc_mesh, small};
@@ -42,19 +42,21 @@ fn a_rebooted_owner_restarts_from_a_writable_layer_that_is_newer_than_the_checkp
     mesh.until("the site reports the lost memory", LONG, |_| reports_memory_loss(scene.witness, scene.owner))
 }
 
-/// A taken port fails each start, and containerd's image store names no layer of a container that does not run.
+/// A missing program fails each start, and containerd's image store names no layer of a container that does not run.
 #[test]
 fn a_rebooted_owner_sets_aside_the_files_of_a_container_that_it_cannot_start() -> Result<()> {
     let mesh = Mesh::in_lab(4, &["--newest-docker", "1"], &Settings::usual())?;
-    let scene = Scene::new(&mesh, &small().with("--publish", "8080:8080"), RARELY)?;
+    let scene = Scene::new(&mesh, &small(), RARELY)?;
     scene.write()?;
-    reboot(&scene, scene.fourth(), &rival())?;
+    let root = "/proc/$(docker inspect -f '{{.State.Pid}}' $(docker ps -q))/root";
+    scene.owner.site().shell(&format!("rm {root}/workload && sync"))?;
+    reboot(&scene, scene.fourth(), "true")?;
     scene.continues_from(&scene.copied)?;
     keeps_newer_files_aside(&scene)
 }
 
 #[test]
-fn an_unprotected_container_starts_after_a_reboot_once_its_port_is_free() -> Result<()> {
+fn an_unprotected_container_starts_after_a_reboot_and_gets_its_port_once_that_is_free() -> Result<()> {
     let mesh = Mesh::in_lab(1, &[], &Settings::usual())?;
     let (owner, host) = (mesh.node(1), mesh.node(1).site());
     let (_, workload) = mesh.deploy(owner, owner, &small().with("--publish", "8080:8080"))?;
@@ -62,12 +64,13 @@ fn an_unprotected_container_starts_after_a_reboot_once_its_port_is_free() -> Res
     host.lab().power_on(host)?;
     host.shell(&rival())?;
     owner.start()?;
-    mesh.until("its start has failed", LONG, |_| {
-        ensure!(owner.logged("cannot start a container after the reboot")? > 0, "no attempt has failed");
-        Ok(())
-    })?;
+    let count = mesh.until("the workload answers at its address", LONG, |_| workload.count())?;
+    mesh.until("health reports the port", LONG, |_| owner.complains("a program of the host has it"))?;
     host.shell("docker rm --force rival")?;
-    mesh.until("the workload answers", LONG, |_| workload.count()).map(drop)
+    let published = Workload::published_at(host)?;
+    let answer = mesh.until("the port answers", LONG, |_| published.count())?;
+    ensure!(answer.instance == count.instance, "it was started anew");
+    Ok(())
 }
 
 #[test]

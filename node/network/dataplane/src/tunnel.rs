@@ -148,8 +148,7 @@ mod tests {
 
     use super::*;
     use crate::testing::{RANGE, become_site, ip, join, neighbour, runtime};
-    use crate::{BRIDGE, NextHop, Routes, nft};
-    use crate::{Port, Protocol};
+    use crate::{BRIDGE, NextHop, Routes};
 
     /// At the other site, and at this one.
     const CONTAINER: Address = Address(Ipv4Addr::new(10, 50, 0, 2));
@@ -231,57 +230,6 @@ mod tests {
                 let to = Ipv4Addr::new(198, 51, 100, 2);
                 Tunnel::pass_by(&datagram(CONTAINER.0, to, 7777), to.into()).expect("sent");
                 assert_eq!(hear(&bystander).expect("it goes straight there"), (b'!', (CONTAINER.0, 7777).into()));
-            });
-        })
-        .join()
-        .expect("as promised");
-    }
-
-    /// As above, but the client knows of its own site only.
-    #[test]
-    fn a_published_port_leads_to_a_container_that_has_left_unless_somebody_here_wants_it() {
-        std::thread::spawn(|| {
-            let ((near, from_near), (far, from_far)) = (Tunnel::new(), Tunnel::new());
-            let (container, _stop) = far_site(far, from_near, "10.50.0.2/16".into(), "10.50.0.1".into());
-            become_site();
-            let client = |cable: &str, network: &str| {
-                let own = format!("{network}.1");
-                let (stays, client) = neighbour(cable, &format!("{network}.2/24"), &own);
-                ip(&format!("addr add {own}/24 dev {cable}"));
-                client.connect((own.as_str(), 8080)).expect("a route");
-                (stays, client)
-            };
-            let ((_stays, first), (_too, second)) = (client("c0", "192.0.2"), client("c1", "198.51.100"));
-            // Only from the port that it speaks to a connected socket hears anything.
-            let answered = |client: &UdpSocket| {
-                client.send(&[1]).expect("sent");
-                let (_, from) = container.recv_from(&mut [0]).expect("carried");
-                assert_eq!(from, client.local_addr().expect("bound"));
-                container.send_to(&[2], from).expect("sent");
-                assert_eq!(client.recv(&mut [0]).expect("carried back"), 1);
-            };
-            runtime().block_on(async {
-                let routes = Routes::open(RANGE).expect("netlink").with_tunnel(&near).await;
-                tokio::spawn(join(from_far, near.clone()));
-                let ports = [Port { site: 8080, container: 7777, protocol: Protocol::Udp }];
-                routes.forward_ports(CONTAINER, &ports).await;
-                routes.set(CONTAINER, NextHop::Tunnel).await.expect("routed");
-                answered(&first);
-
-                let listener = UdpSocket::bind("0.0.0.0:8080").expect("nobody here has it");
-                listener.set_read_timeout(Some(Duration::from_secs(10))).expect("set");
-                routes.prefer_local_listeners(CONTAINER, &ports).await;
-                second.send(&[3]).expect("sent");
-                assert_eq!(listener.recv(&mut [0]).expect("it comes first"), 1);
-                // Who was there before goes on.
-                answered(&first);
-                drop(listener);
-
-                // As after a restart.
-                let routes = Routes::open(RANGE).expect("netlink").with_tunnel(&near).await;
-                routes.set(CONTAINER, NextHop::Here).await.expect("routed");
-                let tables = nft::run(&["list", "chains"], "").await.expect("nftables is there");
-                assert!(!tables.contains("8080"), "{tables}");
             });
         })
         .join()
