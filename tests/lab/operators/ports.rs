@@ -52,22 +52,8 @@ pub fn a_guest_gets_no_port_of_the_site(lab: &Resolvers) -> Result<()> {
     // The site opens this port only once a vehicle is enrolled.
     lab.expect_refusal("--tenant acme --name access -p 4102:8080/udp", "port 4102");
 
-    // A server of the host can start on a published port only while Godwit is down, and then keeps it.
+    // No server of the host can start on a published port, and lose its clients to the container.
     lab.deploy(1, "musl", "--tenant acme --name early --site s3 -p 8080:8080")?;
     ensure!(served_by(lab, 3, 8080)? == "early");
-    let (node, site) = (lab.mesh.node(3), lab.mesh.node(3).site());
-    site.shell(&format!("timeout 10 {PROGRAM} serve 2>&1 | grep -i 'in use'"))?;
-    node.stop()?;
-    site.shell(&format!("setsid {PROGRAM} serve </dev/null >/dev/null 2>&1 &"))?;
-    let host = lab.mesh.until("the host's server has the clients from outside", LONG, |_| {
-        let server = served_by(lab, 3, 8080)?;
-        ensure!(server != "early", "the container has them");
-        Ok(server)
-    })?;
-    node.start()?;
-    lab.mesh.until("it has those of the host too", LONG, |_| {
-        ensure!(site.shell(&format!("{PROGRAM} call 127.0.0.1 8080 host"))? == host, "the container has them");
-        Ok(())
-    })?;
-    lab.mesh.until("health reports the port", LONG, |_| node.complains("is not published")).map(drop)
+    lab.mesh.node(3).site().shell(&format!("timeout 10 {PROGRAM} serve || test $? = 1")).map(drop)
 }

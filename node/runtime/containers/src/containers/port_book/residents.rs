@@ -118,16 +118,16 @@ impl Containers {
     /// Stops refusing the clients of a container that is about to start. That precedes the start, which may outlive this process.
     pub(in crate::containers) async fn admit_clients(&self, address: Address) -> Option<PortsInStart<'_>> {
         let book = self.ports.as_deref()?;
-        let mut was_stopped = false;
+        let mut changes_table = false;
         {
             let mut state = book.state.lock();
             state.starting.push(address);
             for resident in state.residents.values_mut().filter(|resident| resident.address == address) {
-                was_stopped |= std::mem::take(&mut resident.is_stopped);
+                changes_table |= std::mem::take(&mut resident.is_stopped) || resident.is_engine_bound;
             }
         }
         let starting = PortsInStart(book, address);
-        if was_stopped {
+        if changes_table {
             book.commit_or_warn().await;
         }
         Some(starting)

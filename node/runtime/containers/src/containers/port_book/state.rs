@@ -166,10 +166,10 @@ impl BookState {
 
     /// The port table; none until the daemon has given the site's address.
     pub fn table(&self) -> Option<PortTable> {
-        // Docker lets a program of the host have the port of a stopped container.
+        // Docker lends a stopped container's port to the host, and binds it at the start, where the relay would be in its way.
         let is_lent = |claim: &Claim| {
             let resident = self.residents.get(&claim.holder).filter(|_| claim.reason == Reason::Here);
-            resident.is_some_and(|it| it.is_engine_bound && it.is_stopped)
+            resident.is_some_and(|it| it.is_engine_bound && (it.is_stopped || self.starting.contains(&it.address)))
         };
         let open = self.claims.in_force().filter(|it| it.leads() && self.sockets.has(it.key()) && !is_lent(it));
         Some(PortTable {
