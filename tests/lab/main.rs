@@ -98,6 +98,7 @@ mod stock;
 mod stores;
 mod takeovers;
 mod traefik;
+mod tunnel;
 mod updates;
 mod upgrade;
 mod vehicles;

@@ -32,23 +32,6 @@ fn a_container_moves_to_a_site_on_another_network_and_its_clients_stay_connected
     probe.finish()?.is_whole()
 }
 
-/// Not a test of speed: prints what a connection reaches through the tunnel on this machine, and what it does without one.
-#[test]
-#[ignore = "a measurement, to be run by hand with --no-capture"]
-fn measure_the_tunnel() -> Result<()> {
-    let mesh = Mesh::in_lab(4, &["--routed"], &Settings::usual())?;
-    let (at, client) = (mesh.node(1), mesh.node(4).site());
-    at.site().lab().add(&["iperf3"])?;
-    let (container, _) = mesh.deploy(at, mesh.node(4), &Load::new("measured", 16))?;
-    let inside = "nsenter --net --target $(docker inspect -f '{{.State.Pid}}' $(docker ps -q))";
-    for (name, enter, to) in [("the tunnel", inside, container.address.as_str()), ("the link", "", "10.99.0.1")] {
-        at.site().shell(&format!("{enter} iperf3 --server --one-off --daemon"))?;
-        let said = client.shell(&format!("sleep 1; iperf3 --client {to} --time 10"))?;
-        println!("{name}:\n{said}");
-    }
-    Ok(())
-}
-
 #[test]
 fn a_published_port_is_served_by_the_site_that_its_container_has_left() -> Result<()> {
     let mesh = Mesh::in_lab(4, &[], &Settings::usual())?;
