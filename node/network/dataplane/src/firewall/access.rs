@@ -6,7 +6,7 @@ use ipnet::IpNet;
 
 use super::{Family, Table, hook};
 use crate::cluster::POD_INTERFACES;
-use crate::{BRIDGE, Range, outgoing, packet_buffer, tunnel};
+use crate::{BRIDGE, Range, detour, outgoing, packet_buffer, tunnel};
 
 pub(crate) const SECTION: &str = "godwit-access";
 
@@ -33,10 +33,12 @@ pub(super) fn table(range: Range, access: &Access) -> Table {
         format!("{} saddr {} accept\n", if network.addr().is_ipv6() { "ip6" } else { "ip" }, network.trunc())
     });
     let allowed = String::from_iter(pods.chain(routed));
+    // A detour translates connections to a container's own address too, and must open none.
+    let translated = detour::through_port();
     let (forward, input) = (hook::ACCESS_FORWARD, hook::ACCESS_INPUT);
     let body = format!(
         "chain from-outside {{\niifname {{ lo, {devices} }} accept\n{forged}\
-         ct status dnat accept\nct direction reply accept\nct state related accept\n{allowed}drop\n}}\n\
+         {translated} accept\nct direction reply accept\nct state related accept\n{allowed}drop\n}}\n\
          chain to-containers {{\n{forward}\noifname != {{ {devices} }} accept\n{to_range}}}\n\
          chain to-gateway {{\n{input}\n{to_range}}}\n"
     );

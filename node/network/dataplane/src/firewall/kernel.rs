@@ -42,8 +42,13 @@ enum Status {
     Refused(String),
 }
 
-/// A table's name, and the number of its installation.
-pub(super) type Listed = (String, u64);
+/// A table that is to be listed.
+pub(super) struct Listed {
+    pub name: String,
+    /// The option of `nft` for that.
+    pub option: &'static str,
+    installation: u64,
+}
 
 impl Kernel {
     pub const fn new(transactions: Transactions) -> Self {
@@ -165,12 +170,17 @@ impl Kernel {
         let has_body = |known: &Installed| known.body.as_ref().is_some_and(|body| !body.is_empty());
         let present = self.tables.values().filter(|known| known.status == Status::Present && has_body(known));
         let doubtful = present.filter(|known| !known.is_trusted || known.epoch != epoch);
-        doubtful.map(|known| (known.table.name.clone(), known.installation)).collect()
+        let listed = |known: &Installed| Listed {
+            name: known.table.name.clone(),
+            option: table::listing_option(known.body.as_deref().unwrap_or_default()),
+            installation: known.installation,
+        };
+        doubtful.map(listed).collect()
     }
 
     /// Compares a table's listing, begun in `epoch`, with its earlier one. Has the next [`Self::apply`] install the table unless it is
     /// known to be intact. Returns whether it is damaged.
-    pub fn judge(&mut self, (name, installation): &Listed, listing: Option<&str>, epoch: u64) -> bool {
+    pub fn judge(&mut self, Listed { name, installation, .. }: &Listed, listing: Option<&str>, epoch: u64) -> bool {
         let listing = listing.map(table::without_dynamic_elements);
         let is_listed = |known: &&mut Installed| known.status == Status::Present && known.installation == *installation;
         let Some(known) = self.tables.get_mut(name).filter(is_listed) else { return false };

@@ -167,10 +167,10 @@ impl Firewall {
         for is_first in [true, false] {
             let (epoch, mut listings) = (self.shared.transactions.epoch(), Vec::new());
             let mut doubtful = self.shared.kernel.lock().await.doubtful(epoch);
-            doubtful.retain(|(name, _)| is_asked(name));
+            doubtful.retain(|listed| is_asked(&listed.name));
             // A listing can take long, so the tables are not locked meanwhile.
             for listed in doubtful {
-                let listing = nft::table("--stateless", &listed.0).await?;
+                let listing = nft::table(listed.option, &listed.name).await?;
                 listings.push((listing, listed));
             }
             let mut kernel = self.shared.kernel.lock().await;

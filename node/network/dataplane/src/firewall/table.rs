@@ -109,6 +109,11 @@ fn sets(body: &str) -> impl Iterator<Item = Set<'_>> {
     })
 }
 
+/// The option with which `nft` lists a table of this body. A dynamic set can be large, so no elements are listed unless some are fixed.
+pub(super) fn listing_option(body: &str) -> &'static str {
+    if sets(body).all(|set| set.is_dynamic) && !body.contains("counter") { "--terse" } else { "--stateless" }
+}
+
 /// A table's listing without the elements of its dynamic sets, which packets and moves change.
 pub(super) fn without_dynamic_elements(listing: &str) -> String {
     let mut kept = listing.to_owned();

@@ -127,6 +127,19 @@ fn the_outside_reaches_only_what_is_published_unless_its_network_is_routed() {
 }
 
 #[test]
+fn a_detour_opens_no_port_to_the_outside() {
+    at_site(Access::default(), |runtime, firewall| {
+        let (stranger, container) = (Machine::at("c0", "192.0.2."), Machine::container(false));
+        let from = Ipv4Addr::new(10, 50, 0, 3);
+        let detours = vec![crate::detour::Detour::Substitute { from, to: CONTAINER }];
+        runtime.block_on(firewall.update("godwit-detours", |wanted| wanted.detours = Some(detours))).unwrap();
+        stranger.asks(stranger.published(), &container);
+        stranger.socket.send_to(b"x", (from, container.address().port())).unwrap();
+        stranger.asks(stranger.published(), &container);
+    });
+}
+
+#[test]
 fn nobody_outside_passes_for_a_container() {
     at_site(Access { routed: vec!["0.0.0.0/0".parse().unwrap()], node: None }, |_, _| {
         let (forger, container) = (Machine::at("c0", "192.0.2."), Machine::container(false));
