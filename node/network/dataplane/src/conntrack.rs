@@ -68,7 +68,7 @@ pub fn translated() -> io::Result<Vec<Connection>> {
 
 /// Passes each flow of this thread's network namespace, with its attributes. Blocks.
 pub(super) fn each_flow(mut each: impl FnMut(Flow, Vec<ConntrackAttribute>)) -> io::Result<()> {
-    each_entry(Filter::Attributes(Vec::new()), |attributes| {
+    each_entry(Filter::Attributes(NetfilterProtoFamily::IPv4, Vec::new()), |attributes| {
         if let Some(flow) = flow(&attributes) {
             each(flow, attributes);
         }
@@ -77,21 +77,21 @@ pub(super) fn each_flow(mut each: impl FnMut(Flow, Vec<ConntrackAttribute>)) -> 
 
 /// A selection of entries. An old kernel ignores it, and every kernel walks its whole table for it.
 pub(super) enum Filter {
-    Attributes(Vec<ConntrackAttribute>),
-    /// The flows that this address has begun.
+    Attributes(NetfilterProtoFamily, Vec<ConntrackAttribute>),
+    /// The flows that this IPv4 address has begun.
     Source(IpAddr),
-    /// The flows that this address answers, after any translation.
+    /// The flows that this IPv4 address answers, after any translation.
     Server(IpAddr),
 }
 
-/// Passes the attributes of each IPv4 entry, whatever its protocol. Blocks.
+/// Passes the attributes of each entry, whatever its protocol. Blocks.
 pub(super) fn each_entry(filter: Filter, mut each: impl FnMut(Vec<ConntrackAttribute>)) -> io::Result<()> {
     let listing = match filter {
-        Filter::Attributes(attributes) => ConntrackMessage::Get(attributes).into(),
-        Filter::Source(address) => by_source(ORIGINAL, address),
-        Filter::Server(address) => by_source(REPLY, address),
+        Filter::Attributes(family, attributes) => request_in(family, ConntrackMessage::Get(attributes)),
+        Filter::Source(address) => request(by_source(ORIGINAL, address)),
+        Filter::Server(address) => request(by_source(REPLY, address)),
     };
-    netlink::dump(&connect()?, request(listing), |answer| {
+    netlink::dump(&connect()?, listing, |answer| {
         if let NetfilterMessageInner::Conntrack(ConntrackMessage::New(attributes)) = answer.inner {
             each(attributes);
         }
@@ -188,7 +188,11 @@ pub(super) fn connect() -> io::Result<Socket> {
 }
 
 pub(super) fn request(message: impl Into<NetfilterMessageInner>) -> NetfilterMessage {
-    NetfilterMessage::new(NetfilterHeader::new(NetfilterProtoFamily::IPv4, 0, 0), message)
+    request_in(NetfilterProtoFamily::IPv4, message)
+}
+
+pub(super) fn request_in(family: NetfilterProtoFamily, message: impl Into<NetfilterMessageInner>) -> NetfilterMessage {
+    NetfilterMessage::new(NetfilterHeader::new(family, 0, 0), message)
 }
 
 fn flow(attributes: &[ConntrackAttribute]) -> Option<Flow> {

@@ -12,16 +12,17 @@
 
 use std::collections::HashSet;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use netlink_packet_netfilter::conntrack::{
     ConntrackAttribute, ConntrackMessage, IPTuple, ProtoTuple, Protocol, Status, Tuple,
 };
+use netlink_packet_netfilter::{NetfilterMessage, NetfilterProtoFamily};
 use rtnetlink::packet_core::{DefaultNla, NLM_F_CREATE, NLM_F_EXCL, Nla};
 use serde::{Deserialize, Serialize};
 
-use super::conntrack::{Filter, connect, each_entry, is_closed, is_unanswered_syn, request};
+use super::conntrack::{Filter, connect, each_entry, is_closed, is_unanswered_syn, request_in};
 use super::reply_routing::MARK;
 use super::{Range, netlink};
 
@@ -40,22 +41,35 @@ pub const FLOWS_MAX: usize = 4096;
 /// The bit of a connection's mark that identifies a lease.
 const LEASED: u32 = 0x1000_0000;
 
-/// Attributes of `linux/netfilter/nfnetlink_conntrack.h`.
+/// An attribute of `linux/netfilter/nfnetlink_conntrack.h`.
 const MARK_MASK: u16 = 21;
-const ICMP_ID: u16 = 4;
-const ICMP_TYPE: u16 = 5;
-const ICMP_CODE: u16 = 6;
 
-/// The ICMP types of RFC 792.
-pub const ECHO: u8 = 8;
-pub const ECHO_REPLY: u8 = 0;
+/// One version of ICMP's echo.
+#[derive(Clone, Copy)]
+pub struct Echo {
+    /// The types of a request and of its reply.
+    pub types: [u8; 2],
+    /// The attribute of the identifier in a conntrack tuple. Those of the type and the code follow it.
+    id: u16,
+}
+
+impl Echo {
+    /// `None` for a protocol other than ICMP (RFC 792) and ICMPv6 (RFC 4443).
+    pub fn of(protocol: u8) -> Option<Self> {
+        match Protocol::from(protocol) {
+            Protocol::Icmp => Some(Self { types: [8, 0], id: 4 }),
+            Protocol::Ipv6Icmp => Some(Self { types: [128, 129], id: 7 }),
+            _ => None,
+        }
+    }
+}
 
 /// A flow between a container and its peer, as the container sees it. For ICMP, both ports are the echo's identifier.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Flow {
     pub protocol: u8,
-    pub container: SocketAddrV4,
-    pub peer: SocketAddrV4,
+    pub container: SocketAddr,
+    pub peer: SocketAddr,
 }
 
 /// A flow, and for how long its packets are to go through another site.
@@ -92,50 +106,66 @@ impl Entry {
 
     /// The flow of a client outside the mesh's range.
     fn served(&self, range: Range) -> Option<Flow> {
-        self.answered.filter(|flow| range.admits(*flow.container.ip()) && flow.has_peer_outside(range))
+        self.answered.filter(|flow| range.to_ipv4(flow.container.ip()).is_some() && flow.has_peer_outside(range))
     }
 }
 
 /// The open flows that this site masquerades, TCP's too, the longest-lived first.
 pub fn masqueraded() -> io::Result<Vec<Lease>> {
-    let filter = Filter::Attributes(vec![ConntrackAttribute::CtaStatus(Status::SrcNat)]);
+    let filter = Filter::Attributes(NetfilterProtoFamily::Unspec, vec![ConntrackAttribute::CtaStatus(Status::SrcNat)]);
     list(filter, |entry| entry.lease(entry.begun).filter(|_| entry.is_masqueraded()))
 }
 
 /// The flows whose entries here are leases.
 pub fn leased() -> io::Result<Vec<Lease>> {
     let mask = ConntrackAttribute::Other(DefaultNla::new(MARK_MASK, LEASED.to_be_bytes().to_vec()));
-    let filter = Filter::Attributes(vec![ConntrackAttribute::CtaMark(LEASED), mask]);
+    let filter = Filter::Attributes(NetfilterProtoFamily::Unspec, vec![ConntrackAttribute::CtaMark(LEASED), mask]);
     list(filter, |entry| entry.lease(entry.begun).filter(|_| entry.is_leased()))
 }
 
 /// The open TCP and UDP flows of the clients that enter the mesh at this site, the longest-lived first.
 pub fn entered(range: Range) -> io::Result<Vec<Lease>> {
-    list(Filter::Attributes(Vec::new()), |entry| entry.lease(entry.served(range)).filter(|_| entry.mark & MARK == 0))
+    let all = Filter::Attributes(NetfilterProtoFamily::Unspec, Vec::new());
+    list(all, |entry| entry.lease(entry.served(range)).filter(|_| entry.mark & MARK == 0))
 }
 
 /// The flows that the target of a container's move must know. Those of its clients come last, and are [reversed](Flow::reversed):
 /// a target of 0.4.0 ignores them then.
-pub fn of(range: Range, container: Ipv4Addr) -> io::Result<Vec<Lease>> {
-    let own = |lease: &Lease| lease.flow.is_leased_by(container);
-    let mut begun = list(Filter::Source(container.into()), |entry| {
-        entry.lease(entry.begun).filter(|lease| own(lease) && (entry.is_masqueraded() || entry.is_leased()))
-    })?;
-    begun.truncate(FLOWS_MAX);
-    let served = list(Filter::Server(container.into()), |entry| entry.lease(entry.served(range)).filter(own))?;
-    begun.extend(served.iter().take(FLOWS_MAX).map(|lease| Lease { flow: lease.flow.reversed(), ..*lease }));
-    Ok(begun)
+///
+/// Each listing walks the kernel's whole table, so that of IPv6 is made only if the container [`has_ipv6_sockets`].
+pub fn of(range: Range, container: Ipv4Addr, with_ipv6: bool) -> io::Result<Vec<Lease>> {
+    let own = |lease: &Lease| lease.flow.is_leased_by(range, container);
+    let begun =
+        |entry: &Entry| entry.lease(entry.begun).filter(own).filter(|_| entry.is_masqueraded() || entry.is_leased());
+    let served = |entry: &Entry| {
+        entry.lease(entry.served(range)).filter(own).map(|lease| Lease { flow: lease.flow.reversed(), ..lease })
+    };
+    let mut flows = list(Filter::Source(container.into()), begun)?;
+    flows.truncate(FLOWS_MAX);
+    flows.extend(list(Filter::Server(container.into()), served)?.into_iter().take(FLOWS_MAX));
+    if with_ipv6 {
+        // Many kernels invert a filter by an IPv6 address.
+        let all = Filter::Attributes(NetfilterProtoFamily::IPv6, Vec::new());
+        flows.extend(list(all, |entry| begun(entry).or_else(|| served(entry)))?.into_iter().take(FLOWS_MAX));
+    }
+    Ok(flows)
+}
+
+/// Whether the network namespace of a process has a socket that can have a UDP or ICMP flow over IPv6.
+pub fn has_ipv6_sockets(pid: u32) -> bool {
+    let lines = |kind| std::fs::read_to_string(format!("/proc/{pid}/net/{kind}")).map_or(0, |it| it.lines().count());
+    ["udp6", "icmp6", "raw6"].into_iter().any(|kind| lines(kind) > 1)
 }
 
 /// Creates the entries for an arriving container's flows, except for those that began or entered here. The list comes from another
 /// site.
 pub fn adopt(range: Range, container: Ipv4Addr, leases: &[Lease]) -> io::Result<()> {
     let kernel = connect()?;
-    let is_wanted = |flow: Flow| flow.is_leased_by(container) && flow.has_peer_outside(range);
+    let is_wanted = |flow: Flow| flow.is_leased_by(range, container) && flow.has_peer_outside(range);
     let create = |flow: Flow, timeout: ConntrackAttribute, mark: u32| {
         let entry = vec![flow.original(), flow.reply(), timeout, ConntrackAttribute::CtaMark(mark)];
         // The kernel refuses it if either direction has an entry, such as that of a port here.
-        netlink::send(&kernel, request(ConntrackMessage::New(entry)), NLM_F_CREATE | NLM_F_EXCL)
+        netlink::send(&kernel, flow.request(ConntrackMessage::New(entry)), NLM_F_CREATE | NLM_F_EXCL)
     };
     let mut served = leases.iter().filter(|lease| is_wanted(lease.flow.reversed())).take(FLOWS_MAX);
     served.try_for_each(|lease| create(lease.flow, ConntrackAttribute::CtaTimeout(lease.seconds.into()), MARK))?;
@@ -147,7 +177,7 @@ pub fn adopt(range: Range, container: Ipv4Addr, leases: &[Lease]) -> io::Result<
     let own: HashSet<_> = masqueraded()?.iter().map(|lease| lease.flow).collect();
     begun.into_iter().filter(|lease| !own.contains(&lease.flow)).try_for_each(|lease| {
         // An earlier stay of the container, or an answer that has overtaken it, may have left an entry.
-        netlink::send(&kernel, request(ConntrackMessage::Delete(vec![lease.flow.original()])), 0)?;
+        netlink::send(&kernel, lease.flow.deletion(), 0)?;
         create(lease.flow, lease.timeout(), MARK | LEASED)
     })
 }
@@ -156,16 +186,18 @@ pub fn adopt(range: Range, container: Ipv4Addr, leases: &[Lease]) -> io::Result<
 pub fn renew(leases: &[Lease]) -> io::Result<()> {
     let kernel = connect()?;
     leases.iter().try_for_each(|lease| {
-        netlink::send(&kernel, request(ConntrackMessage::New(vec![lease.flow.original(), lease.timeout()])), 0)
+        netlink::send(
+            &kernel,
+            lease.flow.request(ConntrackMessage::New(vec![lease.flow.original(), lease.timeout()])),
+            0,
+        )
     })
 }
 
 /// Deletes the entries of these flows.
 pub fn end(flows: &[Flow]) -> io::Result<()> {
     let kernel = connect()?;
-    flows
-        .iter()
-        .try_for_each(|flow| netlink::send(&kernel, request(ConntrackMessage::Delete(vec![flow.original()])), 0))
+    flows.iter().try_for_each(|flow| netlink::send(&kernel, flow.deletion(), 0))
 }
 
 /// What `select` makes of the entries of open flows, the longest-lived first. An unanswered SYN is no flow yet: a container repeats it
@@ -208,15 +240,15 @@ impl Lease {
 impl Flow {
     /// Whether its protocol is UDP or ICMP.
     pub fn needs_lease(self) -> bool {
-        matches!(Protocol::from(self.protocol), Protocol::Udp | Protocol::Icmp)
+        Protocol::from(self.protocol) == Protocol::Udp || Echo::of(self.protocol).is_some()
     }
 
-    fn is_leased_by(self, container: Ipv4Addr) -> bool {
-        *self.container.ip() == container && self.needs_lease()
+    fn is_leased_by(self, range: Range, container: Ipv4Addr) -> bool {
+        range.to_ipv4(self.container.ip()) == Some(container) && self.needs_lease()
     }
 
     fn has_peer_outside(self, range: Range) -> bool {
-        !range.holds((*self.peer.ip()).into())
+        self.peer.is_ipv4() == self.container.is_ipv4() && !range.holds(self.peer.ip())
     }
 
     /// The flow with its ends exchanged. That of a client is then in the direction in which it began.
@@ -226,42 +258,56 @@ impl Flow {
 
     fn parse(tuple: &[Tuple]) -> Option<Self> {
         let [Tuple::Ip(addresses), Tuple::Proto(fields), ..] = tuple else { return None };
-        let [IPTuple::SourceAddress(IpAddr::V4(from)), IPTuple::DestinationAddress(IpAddr::V4(to))] = addresses[..]
-        else {
+        let [IPTuple::SourceAddress(from), IPTuple::DestinationAddress(to)] = addresses[..] else {
             return None;
         };
         let [ProtoTuple::Protocol(protocol), fields @ ..] = &fields[..] else { return None };
         let (source, destination) = match fields {
             [ProtoTuple::SourcePort(source), ProtoTuple::DestinationPort(destination)] => (*source, *destination),
-            [id, kind, _] if (id.kind(), id.value_len()) == (ICMP_ID, 2) && *kind == icmp_field(ICMP_TYPE, &[ECHO]) => {
+            [id, kind, _] => {
+                let echo = Echo::of((*protocol).into())?;
+                if (id.kind(), id.value_len()) != (echo.id, 2) || *kind != icmp_field(echo.id + 1, &echo.types[..1]) {
+                    return None;
+                }
                 let mut bytes = [0; 2];
                 id.emit_value(&mut bytes);
                 (u16::from_be_bytes(bytes), u16::from_be_bytes(bytes))
             }
             _ => return None,
         };
-        let (container, peer) = (SocketAddrV4::new(from, source), SocketAddrV4::new(to, destination));
+        let (container, peer) = (SocketAddr::new(from, source), SocketAddr::new(to, destination));
         Some(Self { protocol: (*protocol).into(), container, peer })
     }
 
+    fn request(self, message: ConntrackMessage) -> NetfilterMessage {
+        request_in(
+            if self.container.is_ipv4() { NetfilterProtoFamily::IPv4 } else { NetfilterProtoFamily::IPv6 },
+            message,
+        )
+    }
+
+    fn deletion(self) -> NetfilterMessage {
+        self.request(ConntrackMessage::Delete(vec![self.original()]))
+    }
+
     fn original(self) -> ConntrackAttribute {
-        ConntrackAttribute::CtaTupleOrig(tuple(self.protocol.into(), self.container, self.peer, ECHO))
+        ConntrackAttribute::CtaTupleOrig(tuple(self.protocol, self.container, self.peer, false))
     }
 
     fn reply(self) -> ConntrackAttribute {
-        ConntrackAttribute::CtaTupleReply(tuple(self.protocol.into(), self.peer, self.container, ECHO_REPLY))
+        ConntrackAttribute::CtaTupleReply(tuple(self.protocol, self.peer, self.container, true))
     }
 }
 
-fn tuple(protocol: Protocol, from: SocketAddrV4, to: SocketAddrV4, icmp_type: u8) -> Vec<Tuple> {
-    let mut fields = vec![ProtoTuple::Protocol(protocol)];
-    if protocol == Protocol::Icmp {
-        let id = icmp_field(ICMP_ID, &from.port().to_be_bytes());
-        fields.extend([id, icmp_field(ICMP_TYPE, &[icmp_type]), icmp_field(ICMP_CODE, &[0])]);
+fn tuple(protocol: u8, from: SocketAddr, to: SocketAddr, is_reply: bool) -> Vec<Tuple> {
+    let mut fields = vec![ProtoTuple::Protocol(protocol.into())];
+    if let Some(Echo { types, id }) = Echo::of(protocol) {
+        let kind = icmp_field(id + 1, &[types[usize::from(is_reply)]]);
+        fields.extend([icmp_field(id, &from.port().to_be_bytes()), kind, icmp_field(id + 2, &[0])]);
     } else {
         fields.extend([ProtoTuple::SourcePort(from.port()), ProtoTuple::DestinationPort(to.port())]);
     }
-    let addresses = vec![IPTuple::SourceAddress((*from.ip()).into()), IPTuple::DestinationAddress((*to.ip()).into())];
+    let addresses = vec![IPTuple::SourceAddress(from.ip()), IPTuple::DestinationAddress(to.ip())];
     vec![Tuple::Ip(addresses), Tuple::Proto(fields)]
 }
 
@@ -271,7 +317,7 @@ fn icmp_field(kind: u16, value: &[u8]) -> ProtoTuple {
 
 #[cfg(test)]
 mod tests {
-    use std::net::{SocketAddr, UdpSocket};
+    use std::net::{IpAddr, UdpSocket};
 
     use godwit_protocol::Address;
 
@@ -316,7 +362,7 @@ mod tests {
                 let seen = exchange(&socket);
                 assert_eq!(seen.ip(), IpAddr::from([192, 0, 2, 1]));
 
-                let leases = of(RANGE, CONTAINER).unwrap();
+                let leases = of(RANGE, CONTAINER, false).unwrap();
                 assert_eq!(leases.len(), 1, "{leases:?}");
                 ip("link del k0");
                 routes.set(Address(CONTAINER), NextHop::Tunnel).await.unwrap();
@@ -355,6 +401,10 @@ mod tests {
             let flows = [
                 (1, "10.50.0.2:7", "192.0.2.2:7"),
                 (17, "10.50.0.2:7", "192.0.2.2:9"),
+                (58, "[fd00:67::a32:2]:7", "[2001:db8::2]:7"),
+                (17, "[fd00:67::a32:2]:7", "[2001:db8::2]:9"),
+                (17, "[fd00:67::a32:3]:7", "[2001:db8::2]:9"),
+                (17, "[fd00:67::a32:2]:7", "192.0.2.2:9"),
                 (6, "10.50.0.2:7", "192.0.2.2:9"),
                 (17, "10.50.0.2:7", "10.50.0.3:9"),
                 (17, "10.50.0.3:7", "192.0.2.2:9"),
@@ -368,10 +418,10 @@ mod tests {
             adopt(RANGE, Ipv4Addr::new(10, 50, 0, 2), &flows.map(|flow| Lease { flow, seconds: 20 })).unwrap();
             renew(&leases).unwrap();
             let listed: HashSet<_> = leased().unwrap().iter().map(|lease| lease.flow).collect();
-            assert_eq!(listed, HashSet::from([flows[0], flows[1]]));
+            assert_eq!(listed, flows[..4].iter().copied().collect::<HashSet<_>>());
             assert!(leased().unwrap().iter().all(|lease| lease.seconds > 20), "they are renewed");
             renew(&[Lease { flow: flows[0], seconds: LEASE_MARGIN_S }]).unwrap();
-            assert_eq!(leased().unwrap().len(), 1, "a lease expires with its translation");
+            assert_eq!(leased().unwrap().len(), 3, "a lease expires with its translation");
             end(&flows).unwrap();
             assert_eq!(leased().unwrap(), []);
         })

@@ -35,10 +35,9 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use godwit_containers::Range;
-use godwit_dataplane::outbound::{ECHO, ECHO_REPLY, Flow};
+use godwit_dataplane::outbound::{Echo, Flow};
 use godwit_dataplane::tunnel::Tunnel;
 use godwit_protocol::{Address, SiteId};
-pub use notice::return_path_notice;
 use parking_lot::{Mutex, MutexGuard};
 use return_paths::ReturnPaths;
 use tokio::sync::Notify;
@@ -153,7 +152,7 @@ struct Places {
     attempts: HashMap<Ipv4Addr, attempts::Attempt>,
     /// Return paths: the site for a container's reply, by the reply's header.
     return_paths: ReturnPaths,
-    /// The last IPv4 datagram that left in fragments, and its return path. Only its first fragment had the ports of its flow.
+    /// The last datagram that left in fragments, and its return path. Only its first fragment had the ports of its flow.
     fragmented: Option<(Datagram, SiteId)>,
     /// The containers at other sites that have flows which this site masquerades.
     masqueraded: HashSet<Ipv4Addr>,
@@ -221,7 +220,8 @@ impl Places {
         let datagram = Datagram::of_fragment(header, packet);
         let of_first =
             self.fragmented.filter(|(last, _)| header.ports == [0; 2] && Some(*last) == datagram).map(|(_, site)| site);
-        if let Some(site) = of_first.or_else(|| self.return_paths.get(&header)) {
+        let of_error = || self.return_paths.get(&header.quoted(packet)?.answer());
+        if let Some(site) = of_first.or_else(|| self.return_paths.get(&header)).or_else(of_error) {
             self.fragmented = datagram.map(|datagram| (datagram, site)).or(self.fragmented);
             return Onward::To(site);
         }
@@ -274,35 +274,52 @@ struct Header {
 impl Header {
     /// Parses the header of a complete IPv4 or IPv6 packet. Returns `None` for any other bytes.
     fn of(packet: &[u8]) -> Option<Self> {
+        Self::read(packet).filter(|(_, length)| *length == packet.len()).map(|(header, _)| header)
+    }
+
+    /// Parses the start of a packet, and also returns the packet's length.
+    fn read(packet: &[u8]) -> Option<(Self, usize)> {
         let short = |at: usize| Some(u16::from_be_bytes(*packet.get(at..)?.first_chunk()?));
         let four = |at: usize| Some(IpAddr::from(Ipv4Addr::from(*packet.get(at..)?.first_chunk::<4>()?)));
         let six = |at: usize| Some(IpAddr::from(Ipv6Addr::from(*packet.get(at..)?.first_chunk::<16>()?)));
-        let first = *packet.first()?;
         let payload = Self::payload_offset(packet)?;
-        let (length, from, to, protocol) = match first >> 4 {
-            4 => (usize::from(short(2)?), four(12)?, four(16)?, packet[9]),
-            6 => (usize::from(short(4)?) + 40, six(8)?, six(24)?, packet[6]),
+        // Only the first fragment has ports.
+        let (length, from, to, protocol, is_first) = match (packet[0] >> 4, payload) {
+            (4, _) => (usize::from(short(2)?), four(12)?, four(16)?, packet[9], short(6)? & 0x1fff == 0),
+            (6, 40) => (usize::from(short(4)?) + 40, six(8)?, six(24)?, packet[6], true),
+            (6, _) => (usize::from(short(4)?) + 40, six(8)?, six(24)?, packet[40], short(42)? >> 3 == 0),
             _ => return None,
         };
-        if length != packet.len() || !(20..=length).contains(&payload) {
+        if !(20..=length).contains(&payload) {
             return None;
         }
-        // Only the first IPv4 fragment has ports. An IPv6 fragment has its own next-header value, so it gets none.
-        let is_first = first >> 4 == 6 || short(6)? & 0x1fff == 0;
         let has_ports = is_first && [TCP, UDP].contains(&protocol) || notice::parse(packet).is_some();
-        let is_echo = is_first && protocol == ICMP && matches!(packet.get(payload), Some(&(ECHO | ECHO_REPLY)));
+        let is_echo = Echo::of(protocol).zip(packet.get(payload)).is_some_and(|(echo, kind)| echo.types.contains(kind));
         let ports = if has_ports {
             [short(payload)?, short(payload + 2)?]
-        } else if is_echo {
+        } else if is_first && is_echo {
             [short(payload + 4).unwrap_or(0); 2]
         } else {
             [0; 2]
         };
-        Some(Self { from, to, protocol, ports })
+        Some((Self { from, to, protocol, ports }, length))
     }
 
+    /// The length of the IP header, with IPv6's fragment header.
     fn payload_offset(packet: &[u8]) -> Option<usize> {
-        packet.first().map(|first| if first >> 4 == 4 { usize::from(first & 0xf) * 4 } else { 40 })
+        Some(match *packet {
+            [] => return None,
+            [first, ..] if first >> 4 == 4 => usize::from(first & 0xf) * 4,
+            [_, _, _, _, _, _, FRAGMENT, ..] if packet.len() >= 48 => 48,
+            _ => 40,
+        })
+    }
+
+    /// The header of the packet that an ICMP error is about.
+    fn quoted(self, packet: &[u8]) -> Option<Self> {
+        let message = packet.get(Self::payload_offset(packet)?..)?;
+        let is_error = matches!((self.protocol, *message.first()?), (ICMP, 3 | 11 | 12) | (ICMPV6, 1..=4));
+        Self::read(message.get(8..).filter(|_| is_error)?).map(|(header, _)| header)
     }
 
     fn answer(self) -> Self {
@@ -311,20 +328,27 @@ impl Header {
     }
 }
 
-/// What all fragments of an IPv4 datagram share: the header without ports, and the identification.
+/// What all fragments of a datagram share: the header without ports, and the identification.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Datagram(Header, [u8; 2]);
+struct Datagram(Header, [u8; 4]);
 
 impl Datagram {
-    /// `None` for a packet that is no IPv4 fragment.
+    /// `None` for a packet that is no fragment.
     fn of_fragment(header: Header, packet: &[u8]) -> Option<Self> {
-        let &[_, _, _, _, high, low, flags, offset, ..] = packet else { return None };
-        let is_fragment = header.from.is_ipv4() && (flags & 0x3f, offset) != (0, 0);
-        is_fragment.then_some(Self(Header { ports: [0; 2], ..header }, [high, low]))
+        let identification = match *packet {
+            [_, _, _, _, high, low, flags, offset, ..] if header.from.is_ipv4() => {
+                ((flags & 0x3f, offset) != (0, 0)).then_some([0, 0, high, low])?
+            }
+            [_, _, _, _, _, _, FRAGMENT, ..] => *packet.get(44..)?.first_chunk()?,
+            _ => return None,
+        };
+        Some(Self(Header { ports: [0; 2], ..header }, identification))
     }
 }
 
-/// The IP protocol numbers of ICMP (RFC 792), TCP (RFC 9293) and UDP (RFC 768).
+/// The IP protocol numbers of ICMP (RFC 792, RFC 4443), IPv6's fragment header (RFC 8200), TCP (RFC 9293) and UDP (RFC 768).
 const ICMP: u8 = 1;
+const ICMPV6: u8 = 58;
+const FRAGMENT: u8 = 44;
 const TCP: u8 = 6;
 const UDP: u8 = 17;

@@ -76,7 +76,7 @@ impl Packets {
                 if is_genuine && self.places().admit(header, site) {
                     match notice::parse(&packet) {
                         Some(lease) => leases.push(lease),
-                        None if notice::is_ipv6(&packet) || self.places().take_ahead(header, site, &packet) => {}
+                        None if self.places().take_ahead(header, site, &packet) => {}
                         None => admitted.push(packet),
                     }
                 } else {

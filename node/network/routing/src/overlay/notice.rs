@@ -1,13 +1,13 @@
 //! Notices: packets that make their sender the return path of a flow, and are not delivered.
 //!
-//! A notice is an IPv4 header without a time to live, and two ports. For UDP and ICMP, its identification is the flow's
-//! [lease](outbound) in seconds. TCP over IPv6 has notices too: a header without a hop limit, and two ports.
+//! A notice is an IP header without a time to live or hop limit, and two ports. For UDP and ICMP, its identification or flow label
+//! is the flow's [lease](outbound) in seconds.
 //!
 //! A site sends one for each flow that it masquerades or whose client enters there, to the container's owner. Without them a
 //! container that sends first after a move would depend on the site that it has left.
 
 use std::collections::HashMap;
-use std::net::SocketAddrV4;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -19,7 +19,7 @@ use tokio::time::{sleep, timeout};
 use tracing::debug;
 
 use super::return_paths::CONNECTIONS_MAX;
-use super::{LISTINGS, Packets, Places, TCP};
+use super::{LISTINGS, Packets, Places};
 
 /// The first pause between notices after a move. The packets that the container's last site has held make that one the return path.
 const SOON: Duration = Duration::from_millis(250);
@@ -33,33 +33,43 @@ const REMINDER: Duration = Duration::from_secs(60);
 /// Notices share a queue with the containers' packets, so they are sent in bursts of this size, 10 ms apart.
 const BURST: usize = 1024;
 
-/// The start of a notice over IPv6.
-const IPV6_HEAD: [u8; 8] = [0x60, 0, 0, 0, 0, 4, TCP, 0];
-
-/// The notice for a client's TCP connection to a container.
-pub fn return_path_notice(client: SocketAddrV4, server: SocketAddrV4) -> Vec<u8> {
-    encode(Lease { flow: Flow { protocol: TCP, container: server, peer: client }, seconds: 0 })
-}
-
-pub(super) fn is_ipv6(packet: &[u8]) -> bool {
-    packet.starts_with(&IPV6_HEAD)
-}
-
 fn encode(Lease { flow, seconds }: Lease) -> Vec<u8> {
-    let head = [0x45, 0, 0, 24, 0, if flow.needs_lease() { seconds } else { 0 }, 0, 0, 0, flow.protocol, 0, 0];
-    let ends = [flow.peer, flow.container];
-    let (addresses, ports) = (ends.map(|end| end.ip().octets()), ends.map(|end| end.port().to_be_bytes()));
-    [&head, addresses.as_flattened(), ports.as_flattened()].concat()
+    let (seconds, ends) = (if flow.needs_lease() { seconds } else { 0 }, [flow.peer, flow.container]);
+    let mut notice = match flow.container {
+        SocketAddr::V4(_) => vec![0x45, 0, 0, 24, 0, seconds, 0, 0, 0, flow.protocol, 0, 0],
+        SocketAddr::V6(_) => vec![0x60, 0, 0, seconds, 0, 4, flow.protocol, 0],
+    };
+    for end in ends {
+        match end.ip() {
+            IpAddr::V4(four) => notice.extend(four.octets()),
+            IpAddr::V6(six) => notice.extend(six.octets()),
+        }
+    }
+    notice.extend(ends.into_iter().flat_map(|end| end.port().to_be_bytes()));
+    notice
 }
 
 /// `None` for any other packet.
 pub(super) fn parse(packet: &[u8]) -> Option<Lease> {
-    let &[0x45, 0, 0, 24, 0, seconds, 0, 0, 0, protocol, 0, 0, ..] = packet else { return None };
-    let end = |address: usize, port: usize| {
-        let (address, port) = (*packet.get(address..)?.first_chunk::<4>()?, *packet.get(port..)?.first_chunk()?);
-        Some(SocketAddrV4::new(address.into(), u16::from_be_bytes(port)))
+    let (seconds, protocol, [peer, container]) = match *packet {
+        [0x45, 0, 0, 24, 0, seconds, 0, 0, 0, protocol, 0, 0, ..] => (seconds, protocol, ends::<4>(&packet[12..])?),
+        [0x60, 0, 0, seconds, 0, 4, protocol, 0, ..] => (seconds, protocol, ends::<16>(&packet[8..])?),
+        _ => return None,
     };
-    Some(Lease { flow: Flow { protocol, container: end(16, 22)?, peer: end(12, 20)? }, seconds })
+    Some(Lease { flow: Flow { protocol, container, peer }, seconds })
+}
+
+/// Reads two addresses of `N` bytes, and then their ports.
+fn ends<const N: usize>(bytes: &[u8]) -> Option<[SocketAddr; 2]>
+where
+    IpAddr: From<[u8; N]>,
+{
+    let end = |index: usize| {
+        let address = *bytes.get(index * N..)?.first_chunk::<N>()?;
+        let port = *bytes.get(2 * (N + index)..)?.first_chunk::<2>()?;
+        Some(SocketAddr::new(IpAddr::from(address), u16::from_be_bytes(port)))
+    };
+    Some([end(0)?, end(1)?])
 }
 
 fn end_of(lease: Lease) -> Instant {
@@ -159,7 +169,8 @@ impl Places {
     /// Selects the clients' flows to containers at other sites, which are then looked for again.
     fn owners_of_entered(&mut self, flows: Vec<Lease>) -> Vec<(SiteId, Lease)> {
         let with_owner = |lease: Lease| {
-            let place = self.containers.get_mut(lease.flow.container.ip()).filter(|place| place.at != self.me)?;
+            let address = self.range.to_ipv4(lease.flow.container.ip())?;
+            let place = self.containers.get_mut(&address).filter(|place| place.at != self.me)?;
             place.listings = LISTINGS;
             Some((place.at, lease))
         };
@@ -172,7 +183,7 @@ impl Places {
     fn owners_of(&mut self, leases: Vec<Lease>) -> Vec<(SiteId, Lease)> {
         let mut counts = HashMap::new();
         let with_owner = |lease: Lease| {
-            let address = *lease.flow.container.ip();
+            let address = self.range.to_ipv4(lease.flow.container.ip())?;
             let owner = self.containers.get(&address).filter(|place| place.at != self.me)?.at;
             let count = counts.entry(address).or_insert(0);
             *count += 1;
@@ -191,7 +202,7 @@ mod tests {
     use futures::FutureExt;
 
     use super::*;
-    use crate::overlay::{Header, UDP};
+    use crate::overlay::{Header, TCP, UDP};
     use crate::tests::RANGE;
 
     fn lease(protocol: u8) -> Lease {
@@ -201,12 +212,14 @@ mod tests {
 
     #[test]
     fn a_notice_has_the_header_of_its_flow() {
-        for protocol in [TCP, UDP] {
-            let (lease, notice) = (lease(protocol), encode(lease(protocol)));
-            let (from, to) = ((*lease.flow.peer.ip()).into(), (*lease.flow.container.ip()).into());
-            assert_eq!(Header::of(&notice), Some(Header { from, to, protocol, ports: [40_000, 80] }));
-            assert_eq!(parse(&notice), Some(lease));
+        let [container, peer] = ["[fd00::2]:80", "[2001:db8::9]:40000"].map(|end| end.parse().unwrap());
+        let six = |protocol, seconds| Lease { flow: Flow { protocol, container, peer }, seconds };
+        for lease in [lease(TCP), lease(UDP), six(TCP, 0), six(UDP, 9), six(58, 9)] {
+            let (Flow { protocol, container, peer }, notice) = (lease.flow, encode(lease));
+            let header = Header { from: peer.ip(), to: container.ip(), protocol, ports: [40_000, 80] };
+            assert_eq!((Header::of(&notice), parse(&notice)), (Some(header), Some(lease)));
         }
+        assert!(encode(six(TCP, 9)).starts_with(&[0x60, 0, 0, 0, 0, 4, TCP, 0]), "as 0.4.0 knows it");
     }
 
     #[tokio::test]

@@ -128,6 +128,27 @@ fn a_container_is_known_by_its_ipv6_address_too() {
 }
 
 #[test]
+fn errors_and_fragments_over_ipv6_return_through_the_site_of_their_flow() {
+    let (mut places, client, here) = (places(), Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 9), RANGE.to_ipv6(HERE));
+    let six = |[from, to]: [Ipv6Addr; 2], protocol: u8, payload: &[u8]| {
+        let head = [0x60, 0, 0, 0, 0, u8::try_from(payload.len()).unwrap(), protocol, 64];
+        [&head[..], &from.octets(), &to.octets(), payload].concat()
+    };
+    let request = six([client, here], UDP, &[0, 5, 0, 80, 0, 8, 0, 0]);
+    assert!(admitted(&mut places, &request, GATEWAY));
+    assert!(admitted(&mut places, &six([client, here], UDP, &[0, 6, 0, 80, 0, 8, 0, 0]), OTHER));
+    let replies = [
+        (ICMPV6, [&[1, 4, 0, 0, 0, 0, 0, 0][..], &request].concat()),
+        (FRAGMENT, vec![UDP, 0, 0, 1, 0, 0, 0, 7, 0, 80, 0, 5, 0, 16, 0, 0]),
+        (FRAGMENT, vec![UDP, 0, 0, 8, 0, 0, 0, 7, 9, 9, 9, 9, 9, 9, 9, 9]),
+        (FRAGMENT, vec![UDP, 0, 0, 16, 0, 0, 0, 7, 9]),
+    ];
+    for (protocol, payload) in replies {
+        assert_eq!(places.onward(&six([here, client], protocol, &payload)), Onward::To(GATEWAY), "{payload:?}");
+    }
+}
+
+#[test]
 fn what_is_neither_for_a_container_nor_from_one_is_not_admitted() {
     let mut places = places();
     let stranger = Ipv4Addr::new(198, 51, 100, 1);

@@ -7,6 +7,7 @@
 //! connections    TCP connections without a descriptor, and pending errors
 //! carried.json   the kernel state that CRIU loses
 //! flows.json     the UDP and ICMP flows with the outside, if there are any
+//! flows6.json    those over IPv6, which 0.4.0 cannot read
 //! files-0        the last changes of the writable layer
 //! files-N        the last changes of the Nth volume
 //! tmpfs.json     the mount points of the tmpfs mounts that are not in the images
@@ -41,7 +42,8 @@ const PRECOPY_SUMMARY: &str = "ahead";
 /// Pages that go along.
 const PREFETCH: &str = "along";
 const CARRIED: &str = "carried.json";
-const FLOWS: &str = "flows.json";
+/// Of IPv4 and of IPv6.
+const FLOWS: [&str; 2] = ["flows.json", "flows6.json"];
 const EXITED: &str = "exited.json";
 pub(super) const LOG: &str = "log";
 const COMPLETE: &str = "frozen.json";
@@ -120,15 +122,20 @@ pub(super) fn read_carried(dir: &Path) -> Result<Carried, ErrorKind> {
 }
 
 pub(super) fn write_flows(dir: &Path, flows: &[Lease]) -> Result<(), ErrorKind> {
-    if flows.is_empty() { Ok(()) } else { write_json(&dir.join(FLOWS), &flows) }
+    let (four, six): (Vec<Lease>, Vec<Lease>) = flows.iter().partition(|lease| lease.flow.container.is_ipv4());
+    let mut files = FLOWS.into_iter().zip([four, six]).filter(|(_, flows)| !flows.is_empty());
+    files.try_for_each(|(name, flows)| write_json(&dir.join(name), &flows))
 }
 
 pub(super) fn read_flows(dir: &Path) -> Result<Option<Vec<Lease>>, ErrorKind> {
-    let path = dir.join(FLOWS);
-    match read_at_most(&path, JSON_MAX).and_then(|json| Ok(serde_json::from_slice(&json)?)) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        read => read.map_err(ErrorKind::io("read", &path)),
+    let mut flows = Vec::new();
+    for path in FLOWS.map(|name| dir.join(name)) {
+        match read_at_most(&path, JSON_MAX).and_then(|json| Ok(serde_json::from_slice::<Vec<Lease>>(&json)?)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            read => flows.extend(read.map_err(ErrorKind::io("read", &path))?),
+        }
     }
+    Ok((!flows.is_empty()).then_some(flows))
 }
 
 /// Pages that are likely to be touched first.

@@ -352,7 +352,8 @@ impl DumpJob {
             dir,
         } = self;
         backlogs.drain();
-        let listing = std::thread::spawn(move || outbound::of(range, address.0));
+        let pid = init.pid;
+        let listing = std::thread::spawn(move || outbound::of(range, address.0, outbound::has_ipv6_sockets(pid)));
         if !inotify.is_empty() {
             prepared.freeze()?;
             preflight::refuse_losses(inotify.losses(), terms)?;
