@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::net::Ipv4Addr;
 
 use godwit_dataplane::NextHop;
 use godwit_dataplane::lan::Occasion;
