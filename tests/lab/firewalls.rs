@@ -134,7 +134,7 @@ fn tear_down(mesh: &Mesh) -> Result<()> {
     let six = container.address_v6.context("no IPv6 address")?;
     for node in &mesh.nodes {
         node.stop()?;
-        node.site().shell("godwit teardown")?;
+        node.site().shell("godwit teardown; timeout 30 sh -c 'while pgrep -x godwit-relay; do sleep 0.1; done'")?;
         let all = node.site().shell("nft list ruleset; find /etc -path '*/firewalld/*'")?;
         let is_ours = |line: &&str| [four.as_str(), &six[..5], "godwit-"].iter().any(|sign| line.contains(sign));
         // firewalld keeps a zone's empty chains until its next reload.

@@ -93,6 +93,7 @@ fn scenario(mesh: &Mesh) -> Result<()> {
     compare(mesh, true).context("under Compose")?;
     check("cd /root/front; /tmp/compose down; godwit apply", "")?;
     compare(mesh, false).context("at the first site")?;
+    relay_outlives_the_daemon(mesh)?;
     check("godwit migrate front-web --to s2", "")?;
     compare(mesh, false).context("after a move")?;
 
@@ -112,6 +113,21 @@ fn scenario(mesh: &Mesh) -> Result<()> {
     ports_are(mesh, "s2", &["s2"]).context("at their new home")?;
     check(rival, "")?;
     says(other, "! godwit migrate front-web --to s1", "rival has the port 8080/tcp at s1").map(drop)
+}
+
+/// Kills the relay at the end, so the next comparison shows that the daemon replaces it.
+fn relay_outlives_the_daemon(mesh: &Mesh) -> Result<()> {
+    let (home, root) = (mesh.node(1), application::root(cases::SHELL.name)?);
+    let relay = || home.site().shell("pgrep -x godwit-relay");
+    let before = relay()?;
+    home.kill()?;
+    let targets = json!(PUBLIC.map(|port| json!([SIX, port, 40]))).to_string();
+    let found: Vec<bool> = serde_json::from_str(&run(probe(mesh, &root, Asker::Lan, false)?.arg(targets))?)?;
+    ensure!(found == [true; 2], "without the daemon: {found:?}");
+    home.start()?;
+    mesh.until("the sites agree again", LONG, |mesh| mesh.agree(&mesh.nodes))?;
+    ensure!(relay()? == before, "the relay was replaced");
+    home.site().shell(&format!("kill -KILL {}", before.trim())).map(drop)
 }
 
 /// Waits until s2 shows this home, and these sites that answer, for each port.
