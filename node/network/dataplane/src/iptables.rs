@@ -1,4 +1,4 @@
-//! The site's iptables rules: accept the mesh's packets, and masquerade connections that containers open to the outside.
+//! The site's iptables rules, which accept the mesh's packets.
 //!
 //! These rules must be in iptables, because they have to come before those of Docker and of the host's firewall. All others
 //! are in nftables tables of Godwit's own.
@@ -36,17 +36,13 @@ const BESIDE_DOCKER: &Passing = &[
     ("-d", &[]),
 ];
 
-/// What looks like the beginning of a connection. A datagram from a fixed port to an ephemeral one is taken for the answer of a
-/// container's own server to a client from before a move, and keeps its address.
-const BEGINNINGS: [&[&str]; 4] = [
+/// The packets that 0.4.0 masqueraded here.
+const FORMER_MASQUERADING: [&[&str]; 4] = [
     &["-p", "tcp", "--syn"],
     &["-p", "udp", "--dport", "0:32767"],
     &["-p", "udp", "--sport", "32768:65535"],
     &["-p", "icmp"],
 ];
-
-/// A former rule for UDP, which can outlive an upgrade.
-const FORMER_BEGINNING: &[&str] = &["-p", "udp", "--dport", "0:1023"];
 
 /// One rule of `iptables` or `ip6tables`.
 struct Rule {
@@ -103,14 +99,13 @@ pub(crate) async fn chain_beside_docker(program: &str) -> Result<&'static str, E
     Ok(if asks.status.success() { DOCKER_CHAIN } else { "FORWARD" })
 }
 
-/// Accepts the mesh's packets, and masquerades outgoing connections. Safe to repeat.
+/// Accepts the mesh's packets. Safe to repeat.
 pub(crate) async fn open(range: Range) -> Result<(), Error> {
     let [four, six] = families(range);
     forward(&four).await?;
     for rule in name_service(range) {
         rule.add("-I").await?;
     }
-    masquerade(range).await?;
     if ipv6::is_enabled() {
         // Not every kernel has ip6tables, and such a one drops nothing there.
         let has_tables = run(six.0, &["-S", "FORWARD"]).await.is_ok_and(|listed| listed.status.success());
@@ -153,15 +148,6 @@ fn after_dockers_jumps(listing: &str) -> usize {
     rules.zip(2..).filter(|(rule, _)| rule.contains("-j DOCKER-")).last().map_or(1, |(_, position)| position)
 }
 
-/// What containers begin outside has this site's address.
-pub(crate) async fn masquerade(range: Range) -> Result<(), Error> {
-    masquerading(range, FORMER_BEGINNING).delete().await;
-    for rule in BEGINNINGS.map(|beginning| masquerading(range, beginning)) {
-        rule.add("-A").await?;
-    }
-    Ok(())
-}
-
 /// Exempts packets that come out of the hold device from connection tracking.
 pub(crate) async fn untrack_held_packets() -> Result<(), Error> {
     notrack().add("-I").await
@@ -172,8 +158,11 @@ pub(super) async fn accept_lan_packets() -> Result<(), Error> {
     lan_packets(chain_beside_docker("iptables").await?, mark::CILIUM).add("-I").await
 }
 
-/// Deletes the rules of 0.4.0 that match packets which this release does not accept.
+/// Deletes the rules of 0.4.0 that this release has replaced, or that match packets which it does not accept.
 pub(crate) async fn delete_former(range: Range) -> Result<(), Error> {
+    for packets in FORMER_MASQUERADING {
+        masquerading(range, packets).delete().await;
+    }
     for chain in [DOCKER_CHAIN, "FORWARD"] {
         if lan_packets(chain, 0).apply("-C").await.is_ok() {
             accept_lan_packets().await?;
@@ -198,7 +187,6 @@ pub(crate) async fn close(range: Range) {
         // 0.4.0 kept a network of Docker 27 open with this one.
         rules.push(Rule::new(family.0, "raw", "PREROUTING", &[&["-d", &family.1, "-j", "ACCEPT"]]));
     }
-    rules.extend(BEGINNINGS.into_iter().chain([FORMER_BEGINNING]).map(|beginning| masquerading(range, beginning)));
     rules.extend(name_service(range));
     rules.extend([DOCKER_CHAIN, "FORWARD"].map(|chain| lan_packets(chain, mark::CILIUM)));
     for rule in rules {
@@ -226,10 +214,10 @@ fn behind_docker((program, range): &Family) -> [Rule; 2] {
         .map(|target| Rule::new(program, "filter", "FORWARD", &[&["-s", range.as_str(), "-i", BRIDGE, "-j", target]]))
 }
 
-fn masquerading(range: Range, beginning: &[&str]) -> Rule {
+fn masquerading(range: Range, packets: &[&str]) -> Rule {
     let range = range.to_string();
     let outside = ["-s", &range, "!", "-d", &range, "!", "-o", BRIDGE];
-    Rule::new("iptables", "nat", "POSTROUTING", &[&outside, beginning, &["-j", "MASQUERADE"]])
+    Rule::new("iptables", "nat", "POSTROUTING", &[&outside, packets, &["-j", "MASQUERADE"]])
 }
 
 /// Lets containers reach the site's DNS server and its notices through the host's firewall.

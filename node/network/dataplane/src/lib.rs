@@ -13,9 +13,7 @@
 //! The bridge answers ARP requests for containers on other sites. When a container leaves, a gratuitous ARP updates its neighbours'
 //! caches; otherwise their connections would stall for up to a minute.
 //!
-//! Outgoing connections are masqueraded; incoming ones never are. Conntrack first sees a migrated connection in its middle, so only
-//! packets that look like a beginning (a SYN, a datagram to a well-known port) are masqueraded. Otherwise a reply would come from
-//! an address that the client never contacted. An outgoing flow keeps the address of the site at which it began (`outbound`).
+//! Outgoing flows are masqueraded (`masquerade`), and keep the address of the site at which they began (`outbound`).
 
 mod arp;
 pub mod bridge_ports;
@@ -34,6 +32,7 @@ pub mod ipv6;
 pub mod isolation;
 pub mod lan;
 pub mod link_local;
+mod masquerade;
 pub mod mute;
 pub mod netlink;
 pub mod nft;
@@ -457,11 +456,9 @@ async fn accept_any_source(handle: &Handle, range: Range, name: &str, index: u32
 
 #[cfg(test)]
 mod tests {
-    use std::net::IpAddr;
     use std::net::SocketAddr;
     use std::time::Duration;
 
-    use super::iptables::masquerade;
     use super::*;
     use crate::testing::{Namespace, RANGE, become_site, connect, ip};
 
@@ -594,36 +591,6 @@ mod tests {
                 arp::announce(&routes.announcer, Ipv4Addr::new(10, 50, 0, 2)).expect("said");
                 assert_eq!(sockets(), before);
             });
-        })
-        .join()
-        .expect("as promised");
-    }
-
-    /// Somebody outside, a site between, a container on the site's bridge. As root: in network namespaces of its own.
-    #[test]
-    fn who_is_asked_by_a_container_sees_its_site_and_who_is_answered_sees_the_container() {
-        // This thread becomes the site.
-        std::thread::spawn(|| {
-            nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).expect("root may make a network namespace");
-            let (outside, outside_sockets, outside_binds) = Namespace::with_socket();
-            let (container, container_sockets, container_binds) = Namespace::with_socket();
-            connect(&outside, &container);
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-            runtime.block_on(masquerade(RANGE)).expect("iptables is there");
-            let (site, own) = (Ipv4Addr::new(192, 0, 2, 1), Ipv4Addr::new(10, 50, 0, 2));
-            // DNS, a server that answers a client, and clients of servers on a fixed and on an ephemeral port.
-            for (from, to, seen) in
-                [(40_000, 53, site), (5683, 50_000, own), (40_001, 5000, site), (40_002, 51_820, site)]
-            {
-                container_binds.send(SocketAddr::from((own, from))).expect("it listens");
-                outside_binds.send(SocketAddr::from(([192, 0, 2, 2], to))).expect("it listens");
-                let (container, outside) =
-                    (container_sockets.recv().expect("bound"), outside_sockets.recv().expect("bound"));
-                outside.set_read_timeout(Some(Duration::from_secs(10))).expect("set");
-                container.send_to(&[1], outside.local_addr().expect("bound")).expect("sent");
-                let (_, sender) = outside.recv_from(&mut [0]).expect("it arrives");
-                assert_eq!(sender.ip(), IpAddr::from(seen), "from port {from} to port {to}");
-            }
         })
         .join()
         .expect("as promised");

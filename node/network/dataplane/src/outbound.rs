@@ -322,32 +322,33 @@ mod tests {
     use godwit_protocol::Address;
 
     use super::*;
-    use crate::iptables::masquerade;
     use crate::testing::{Namespace, RANGE, become_site, inside, ip, join, neighbour, runtime};
     use crate::tunnel::Tunnel;
-    use crate::{BRIDGE, NextHop, Routes};
+    use crate::{BRIDGE, NextHop, Routes, nft};
 
     const CONTAINER: Ipv4Addr = Ipv4Addr::new(10, 50, 0, 2);
 
-    /// The container on this thread's bridge, with a socket for the peer outside.
-    fn container() -> (Namespace, UdpSocket) {
+    /// The container on this thread's bridge, with a socket for the peer outside and a server's.
+    fn container() -> (Namespace, UdpSocket, UdpSocket) {
         let (namespace, _) = neighbour("k0", "10.50.0.2/16", "10.50.0.1");
         ip(&format!("link set k0 master {BRIDGE}"));
         let socket = inside(&namespace, || UdpSocket::bind((CONTAINER, 40_000)).unwrap()).join().unwrap();
         socket.connect("192.0.2.2:7777").unwrap();
         socket.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
-        (namespace, socket)
+        let server = inside(&namespace, || UdpSocket::bind((CONTAINER, 5683)).unwrap()).join().unwrap();
+        server.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
+        (namespace, socket, server)
     }
 
     /// Two sites that only the tunnel connects, and a peer at the first. As root: in network namespaces of their own.
     #[test]
-    fn a_flow_to_the_outside_keeps_its_first_sites_address_after_a_move() {
+    fn a_containers_own_flow_and_a_clients_keep_their_addresses_after_a_move() {
         std::thread::spawn(|| {
             let ((first, from_first), (second, from_second)) = (Tunnel::new(), Tunnel::new());
             become_site();
-            let (_outside, peer) = neighbour("c0", "192.0.2.2/24", "192.0.2.1");
+            let (outside, peer) = neighbour("c0", "192.0.2.2/24", "192.0.2.1");
             ip("addr add 192.0.2.1/24 dev c0");
-            let (_before, socket) = container();
+            let (_before, socket, server) = container();
             let exchange = |socket: &UdpSocket| -> SocketAddr {
                 socket.send(&[1]).unwrap();
                 let (_, seen) = peer.recv_from(&mut [0]).expect("the request arrives");
@@ -358,30 +359,44 @@ mod tests {
             runtime().block_on(async {
                 let routes = Routes::open(RANGE).unwrap().with_tunnel(&first).await;
                 tokio::spawn(join(from_second, first.clone()));
-                masquerade(RANGE).await.unwrap();
                 let seen = exchange(&socket);
                 assert_eq!(seen.ip(), IpAddr::from([192, 0, 2, 1]));
 
+                let client = inside(&outside, || UdpSocket::bind("192.0.2.2:50000").unwrap()).join().unwrap();
+                client.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
+                client.connect("192.0.2.1:5683").unwrap();
+                let port = "table ip port { chain c { type nat hook prerouting priority dstnat; udp dport 5683 dnat to 10.50.0.2; }; }\n";
+                nft::apply(port).await.unwrap();
+                client.send(&[3]).unwrap();
+                server.recv(&mut [0]).expect("the port leads to the container");
+                let entered: Vec<_> = entered(RANGE).unwrap().iter().map(|lease| lease.flow.peer).collect();
+                assert_eq!(entered, [client.local_addr().unwrap()]);
+
                 let leases = of(RANGE, CONTAINER, false).unwrap();
-                assert_eq!(leases.len(), 1, "{leases:?}");
+                assert_eq!(leases.len(), 2, "{leases:?}");
+                // As after a return: the entries of this site stay as they are.
+                adopt(RANGE, CONTAINER, &leases).unwrap();
                 ip("link del k0");
                 routes.set(Address(CONTAINER), NextHop::Tunnel).await.unwrap();
                 let ((tell, told), (_stop, stopped)) = (std::sync::mpsc::channel(), std::sync::mpsc::channel::<()>());
                 std::thread::spawn(move || {
                     become_site();
-                    let (_after, socket) = container();
+                    let (_after, socket, server) = container();
                     runtime().block_on(async {
                         let _routes = Routes::open(RANGE).unwrap().with_tunnel(&second).await;
                         tokio::spawn(join(from_first, second));
-                        masquerade(RANGE).await.unwrap();
                         adopt(RANGE, CONTAINER, &leases).unwrap();
-                        tell.send(socket).unwrap();
+                        tell.send((socket, server)).unwrap();
                         // Ends when the sender does.
                         let _ = stopped.recv();
                     });
                 });
-                let moved = told.recv().expect("the second site starts");
+                let (moved, server) = told.recv().expect("the second site starts");
                 assert_eq!([exchange(&moved), exchange(&moved)], [seen; 2]);
+                server.send_to(&[4], client.local_addr().unwrap()).unwrap();
+                client.recv(&mut [0]).expect("the server may send first");
+                client.send(&[5]).unwrap();
+                assert_eq!(server.recv_from(&mut [0]).expect("the client goes on").1, client.local_addr().unwrap());
                 assert_eq!(
                     masqueraded().unwrap().len(),
                     1,

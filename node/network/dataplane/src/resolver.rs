@@ -91,7 +91,6 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::iptables::masquerade;
     use crate::testing::{Namespace, RANGE, connect};
 
     /// As root: in network namespaces of its own.
@@ -103,7 +102,7 @@ mod tests {
             let (container, container_sockets, container_binds) = Namespace::with_socket();
             connect(&outside, &container);
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-            runtime.block_on(masquerade(RANGE)).unwrap();
+            runtime.block_on(Firewall::new(RANGE).open(crate::masquerade::SECTION, |_| ())).unwrap();
             let upstream = Some([192, 0, 2, 2].into());
             runtime.block_on(Firewall::new(RANGE).update(TABLE, |wanted| wanted.name_server = Some(upstream))).unwrap();
             outside_binds.send(([192, 0, 2, 2], PORT).into()).unwrap();

@@ -80,10 +80,26 @@ pub(super) fn chain(ip: &str, range: &str) -> String {
     )
 }
 
+/// The chains for the SYNs of the host's own programs to a port. The output hook cannot look a route up, so each SYN has the mark for
+/// one decision. A connection to the container's own address does not outlast its move, and is not held.
+fn own_chains(Family { ip, range, .. }: &Family) -> String {
+    let (syn, held) = (format!("{ip} daddr {range} tcp flags & (syn | ack) == syn ct status dnat"), mark::HELD_SYN);
+    format!(
+        "chain hold-own-syns {{\n{}\n{syn} meta mark set meta mark | {held}\n}}\n\
+         chain unmark-own-syns {{\n{}\n{syn} meta mark set meta mark & {}\n}}\n",
+        hook::HOLD_OWN_SYNS,
+        hook::UNMARK_OWN_SYNS,
+        !held
+    )
+}
+
 /// The table of one address family.
 pub(crate) fn table(family: &Family) -> Table {
-    Table::new(format!("{} {SECTION}", family.ip), chain(family.ip, &family.range) + &mute::chain(family))
-        .optional("connections that open or close during a move may be lost")
+    Table::new(
+        format!("{} {SECTION}", family.ip),
+        chain(family.ip, &family.range) + &own_chains(family) + &mute::chain(family),
+    )
+    .optional("connections that open or close during a move may be lost")
 }
 
 /// Waits until the programs in the network namespace of this process have accepted all connections that are being made, or for as
@@ -153,8 +169,8 @@ mod tests {
     use godwit_protocol::Address;
 
     use super::*;
-    use crate::testing::{Namespace, RANGE, connect, inside};
-    use crate::{NextHop, Routes};
+    use crate::testing::{Namespace, RANGE, connect, inside, ip};
+    use crate::{NextHop, Routes, nft};
 
     /// As root: in a network namespace of its own.
     #[test]
@@ -230,9 +246,16 @@ mod tests {
             runtime.block_on(async {
                 let routes = Routes::open(RANGE).expect("netlink");
                 let address = Address("10.50.0.2".parse().expect("an address"));
-                for round in 0..2 {
+                ip("link set lo up");
+                let port = "table ip t { chain c { type nat hook output priority -100; tcp dport 8080 dnat to 10.50.0.2:7777; }; }\n";
+                nft::apply(port).await.expect("nftables is there");
+                for round in 0..3 {
                     routes.hold_syns(address).await;
-                    let late = inside(&client, move || (reach(), again()));
+                    let late = if round < 2 {
+                        inside(&client, move || (reach(), again()))
+                    } else {
+                        thread::spawn(|| (TcpStream::connect("192.0.2.1:8080").expect("the host is a client too"), again()))
+                    };
                     tokio::time::sleep(Duration::from_millis(100)).await;
                     assert_eq!(echo(&mut early, round), round, "who has begun goes on");
                     assert!(!late.is_finished(), "who begins waits");

@@ -42,6 +42,7 @@ pub const AFTER_NAT_INPUT: &str = "type filter hook input priority 200;";
 
 // Through the host.
 
+pub const CLAMP_MSS: &str = "type filter hook forward priority mangle;";
 pub const ACCESS_FORWARD: &str = "type filter hook forward priority filter - 20;";
 pub const ISOLATION_FORWARD: &str = "type filter hook forward priority filter - 10;";
 pub const BEFORE_IPTABLES_FORWARD: &str = "type filter hook forward priority filter - 5;";
@@ -54,6 +55,9 @@ pub const MARK_RESETS: &str = "type route hook output priority mangle;";
 pub const DETOURS_OUTPUT: &str = "type nat hook output priority -106;";
 pub const PORTS_OUTPUT: &str = "type nat hook output priority -105;";
 pub const RELAY_OUTPUT: &str = "type filter hook output priority filter;";
+/// After DNAT. The kernel looks up the route again when a chain of this type has changed the mark.
+pub const HOLD_OWN_SYNS: &str = "type route hook output priority -89;";
+pub const UNMARK_OWN_SYNS: &str = "type filter hook output priority -88;";
 
 // After routing.
 
@@ -62,4 +66,6 @@ pub const PORT_SOURCES: &str = "type nat hook postrouting priority srcnat - 5;";
 /// Before the masquerading of kube-proxy and the CNI.
 pub const CLUSTER_SOURCES: &str = "type nat hook postrouting priority srcnat - 3;";
 pub const LAN_SOURCES: &str = "type nat hook postrouting priority srcnat - 3;";
+/// After iptables, so that an operator's own source NAT there decides.
+pub const MASQUERADE: &str = "type nat hook postrouting priority srcnat + 1;";
 pub const AFTER_SOURCE_NAT: &str = "type filter hook postrouting priority srcnat + 5;";

@@ -10,7 +10,8 @@ use crate::host_firewall::firewalld;
 use crate::lan::{self, Segment};
 use crate::ports::PortTable;
 use crate::{
-    Range, cluster, fin_rst_filter, ipv6, outgoing, reply_routing, resolver, returned, setup, syn_hold, time_wait,
+    Range, cluster, fin_rst_filter, ipv6, masquerade, outgoing, reply_routing, resolver, returned, setup, syn_hold,
+    time_wait,
 };
 
 /// What the site wants of the firewall. `None` stands for what this process has not learnt yet.
@@ -99,6 +100,7 @@ impl Wanted {
         let (range, mut tables) = (self.range, Vec::new());
         for family in &self.families {
             tables.extend([reply_routing::table(range, family), returned::table(family), syn_hold::table(family)]);
+            tables.extend((!family.is_ipv6()).then(|| masquerade::table(family)));
             tables.extend(self.has_tunnel.then(|| reply_routing::past_the_host(family)));
             tables.extend(self.arriving.iter().map(|arriving| outgoing::table(range, family, arriving)));
         }

@@ -12,11 +12,10 @@ use super::{Firewall, Range, setup};
 use crate::Error;
 
 /// The tables and chains that are watched. Listing all would be slow on a Kubernetes node.
-const WATCHED: [(&str, [&str; 2]); 6] = [
+const WATCHED: [(&str, [&str; 2]); 5] = [
     ("iptables", ["filter", "INPUT"]),
     ("iptables", ["filter", "FORWARD"]),
     ("iptables", ["filter", DOCKER_CHAIN]),
-    ("iptables", ["nat", "POSTROUTING"]),
     ("ip6tables", ["filter", "FORWARD"]),
     ("ip6tables", ["filter", DOCKER_CHAIN]),
 ];

@@ -18,11 +18,15 @@ const IFA_F_PERMANENT: u8 = 0x80;
 pub(super) const MEMORY_CONTROLLER: &str =
     "enable the memory controller: add cgroup_enable=memory to the kernel's command line";
 
+/// A table that only a kernel with masquerading in nftables accepts.
+const MASQUERADE: &str =
+    "table ip godwit-check { chain nat { type nat hook postrouting priority srcnat; masquerade; }; }";
+
 pub(super) async fn checks() -> Vec<Check> {
     vec![
         permissions(),
         firewall("firewall", "iptables", &["-w", "-S", "FORWARD"]).await,
-        firewall("firewall: NAT", "iptables", &["-w", "-t", "nat", "-S", "POSTROUTING"]).await,
+        firewall("firewall: NAT", "nft", &["--check", MASQUERADE]).await,
         firewall("firewall of bridges", "nft", &["list", "tables", "bridge"]).await,
         notrack().await,
         tracked_connections().await,
