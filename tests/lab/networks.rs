@@ -32,10 +32,16 @@ fn a_container_moves_to_a_site_on_another_network_and_its_clients_stay_connected
     probe.finish()?.is_whole()
 }
 
+/// Counts the TCP and UDP packets that the switch passes from site to site, other than the mesh's connections and multicast DNS.
+const COUNT_CLEAR: &str = "table bridge clear { chain between { type filter hook forward priority 0; \
+    meta l4proto { tcp, udp } th sport != { 4101, 5353 } th dport != { 4101, 5353 } counter; }; }";
+
 #[test]
 fn a_published_port_is_served_by_the_site_that_its_container_has_left() -> Result<()> {
     let mesh = Mesh::in_lab(4, &[], &Settings::usual())?;
     let (source, gateway) = (mesh.node(1), mesh.node(4));
+    let lab = source.site().lab();
+    run(lab.backbone("nft").arg(COUNT_CLEAR))?;
     let load = Load::new("shop", 16).with("--publish", "8080:8080").with("--publish", "8081:8081");
     let (_, workload) = mesh.deploy(source, gateway, &load)?;
     let published = Workload::published_at(source.site())?;
@@ -51,14 +57,32 @@ fn a_published_port_is_served_by_the_site_that_its_container_has_left() -> Resul
         published.check(&before)?;
         workload.check(&before)?;
     }
+    // The entry site, the site between and the owner restart. Then the owner's daemon is killed.
+    for (number, is_killed) in [(1, false), (2, false), (3, false), (3, true)] {
+        let (node, probe) = (mesh.node(number), published.probe()?);
+        published.check(&before)?;
+        if is_killed { node.kill() } else { node.stop() }?;
+        node.start()?;
+        mesh.until("the site is back", LONG, |_| node.sites().and_then(|_| published.count()))?;
+        let seen = probe.finish()?;
+        println!(
+            "{} restarted, killed: {is_killed}: a stall of {:.0} ms",
+            node.name,
+            seen.max_stall_ms.max(seen.silent_ms)
+        );
+        seen.is_whole()?;
+    }
+    // The server sends first, and its previous site cannot show the way.
+    mesh.node(2).stop()?;
     workload.acknowledge(7)?;
     let answer = asked.join().map_err(|_| anyhow!("the client panicked"))?.map_err(|why| mesh.explained(why))?;
     ensure!(answer == 7, "{answer}");
-    source.stop()?;
-    source.start()?;
-    mesh.until("the port is served after a restart of its site", LONG, |_| published.count())?;
+    mesh.node(2).start()?;
+    mesh.until("s2 is back", LONG, |mesh| mesh.node(2).container("shop"))?;
     published.check(&before)?;
     probe.finish()?.is_whole()?;
+    let clear = run(lab.backbone("nft").arg("list table bridge clear"))?;
+    ensure!(clear.contains("packets 0 "), "packets have crossed between sites outside the mesh's connections: {clear}");
 
     // Another container does not get the port at its home, but at a site that the first has only passed.
     let (load, passed) = (Load::new("rival", 16).with("--publish", "8080:8080"), mesh.node(2));

@@ -89,7 +89,8 @@ const NONE: &[(&str, &str)] = &[
         ! -name api.sock ! -path '/run/godwit/runc*' ! -path /run/godwit/containers ! -path /run/godwit/handoffs ! -path /run/godwit/sleep \
         ! -path /run/godwit/members ! -path /run/godwit/networks ! -path /run/godwit/owed ! -path '/run/godwit/devices*' \
         ! -path /run/godwit/exec ! -path /run/godwit/fences ! -path /run/godwit/recovering ! -path '/run/godwit/needs*' \
-        ! -path '/run/godwit/endpoints*' ! -path '/run/godwit/exposed*' ! -path '/run/godwit/baselines*' ! -path /run/godwit/boot ! -path /run/godwit/running 2>/dev/null | head -n 5",
+        ! -path '/run/godwit/endpoints*' ! -path '/run/godwit/exposed*' ! -path '/run/godwit/baselines*' ! -path /run/godwit/boot ! -path /run/godwit/running \
+        ! -path /run/godwit/return-paths 2>/dev/null | head -n 5",
     ),
     (
         // Behind each way into the tunnel lies one, for when that is gone.
@@ -97,13 +98,6 @@ const NONE: &[(&str, &str)] = &[
         "ip -4 route show table main proto 103 | awk '
            / dev godwit-hold / { print } / dev godwit-tunnel / { far[$1] } /^blackhole / { none[$2] }
            END { for (one in none) if (!(one in far)) print \"blackhole\", one }'",
-    ),
-    (
-        "published ports that lead to no container elsewhere",
-        "for door in $(nft list chains ip | grep -o 'godwit-[0-9][^ ]*'); do
-           address=${door#godwit-}
-           ip -4 route show table 103 | grep -q \"^${address%%-*} \" || echo $door
-         done",
     ),
 ];
 

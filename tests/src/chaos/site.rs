@@ -11,7 +11,7 @@ use super::lock;
 use crate::Node;
 use crate::protection::now_ms;
 
-/// The time between two looks at a site, which is also the `RestartSec` of Godwit's service.
+/// The time between two looks at a site.
 pub const POLL: Duration = Duration::from_secs(2);
 
 pub struct ChaosSite {

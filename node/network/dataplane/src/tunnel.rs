@@ -6,6 +6,8 @@
 //! A stream carries any length, so containers keep the bridge's MTU. Most of the cost is the kernel's work for each packet, so the
 //! device has segmentation and checksum offload: up to 64 KiB of a connection pass both sites' kernels as one [`Packet`].
 //!
+//! The device and its routes outlast the process. It drops packets while no process is attached, and the next one need only attach.
+//!
 //! Invariant: the device's own queue is the only one here. The kernel drops the packets that do not fit.
 
 use std::collections::VecDeque;
@@ -60,9 +62,27 @@ impl Tunnel {
             return device.if_index();
         }
         let made = Arc::new(DeviceBuilder::new().name(DEVICE).mtu(MTU).offload(true).build_async()?);
+        made.persist()?;
         made.set_tx_queue_len(QUEUE_MAX)?;
         self.0.opened.send_replace(Arc::downgrade(&made));
         device.insert(made).if_index()
+    }
+
+    /// Attaches to the device of the previous process, if there is one. Its packets wait from then on.
+    pub fn reattach(&self) {
+        if nix::net::if_::if_nametoindex(DEVICE).is_ok()
+            && let Err(error) = self.open()
+        {
+            tracing::debug!(%error, "cannot attach to {DEVICE} yet");
+        }
+    }
+
+    /// Whether a process on this machine is attached to the device.
+    #[must_use]
+    pub fn is_attached() -> bool {
+        let mut interfaces = nix::ifaddrs::getifaddrs().into_iter().flatten();
+        interfaces
+            .any(|it| it.interface_name == DEVICE && it.flags.contains(nix::net::if_::InterfaceFlags::IFF_RUNNING))
     }
 
     /// Gives the kernel packets of other sites. Without a device there are no containers here either.
@@ -264,6 +284,40 @@ mod tests {
                     assert_eq!(asking.recv(&mut byte).map(|_| byte).expect("carried back"), [number]);
                     asking.send(&[number + 1]).expect("sent");
                 }
+            });
+        })
+        .join()
+        .expect("as promised");
+    }
+
+    /// As root: in a network namespace of its own.
+    #[test]
+    fn the_next_process_gets_packets_by_the_routes_of_the_last() {
+        std::thread::spawn(|| {
+            become_site();
+            runtime().block_on(async {
+                let (tunnel, _leaving) = Tunnel::new();
+                tunnel.reattach();
+                assert!(!Tunnel::is_attached(), "a site without an engine has no device");
+                let routes = Routes::open(RANGE).expect("netlink").with_tunnel(&tunnel).await;
+                routes.set(CONTAINER, NextHop::Tunnel).await.expect("routed");
+            });
+            let client = UdpSocket::bind("10.50.0.1:0").expect("it has the address");
+            client.connect((CONTAINER.0, 7777)).expect("a route");
+            runtime().block_on(async {
+                let (tunnel, mut leaving) = Tunnel::new();
+                let carried = async {
+                    loop {
+                        // A child of another test may have the old descriptor for a moment.
+                        tunnel.reattach();
+                        client.send(b"again").expect("nobody has answered");
+                        let left = tokio::time::timeout(Duration::from_millis(50), leaving.recv()).await;
+                        if left.ok().flatten().is_some_and(|packet| packet.ends_with(b"again")) {
+                            return;
+                        }
+                    }
+                };
+                tokio::time::timeout(Duration::from_secs(10), carried).await.expect("it comes out");
             });
         })
         .join()

@@ -32,16 +32,17 @@ pub fn clear_namespaces(run: &std::path::Path) {
     drop(godwit_os::disk::remove_tree(run.join(godwit_oci::lan::MARKERS)));
 }
 
-/// Removes the site's firewall rules, routes, policy rules and bridge; with runc its cgroups and AppArmor profile too.
+/// Removes the site's firewall rules, routes, policy rules and devices; with runc its cgroups and AppArmor profile too.
 pub async fn clear_kernel(engine: &EngineKind, range: Range) -> Result<(), ErrorKind> {
     firewall::delete_tables().await?;
 
     let flushed = netlink::session(None, async move |handle| {
         netlink::flush(&handle).await;
+        netlink::delete_link(&handle, godwit_dataplane::tunnel::DEVICE).await?;
         netlink::delete_link(&handle, BRIDGE).await
     });
     if let Err(error) = flushed.await {
-        tracing::warn!(%error, "some of the site's routes, or its bridge, may remain");
+        tracing::warn!(%error, "some of the site's routes or devices may remain");
     }
     if *engine == EngineKind::Runc {
         // A cgroup that still has processes stays.

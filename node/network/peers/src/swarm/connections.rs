@@ -27,6 +27,8 @@ pub(super) struct Peer {
     pub(super) announced: Option<String>,
     /// Whether it offers to relay for others.
     pub(super) relays: bool,
+    /// Whether its connections are being closed because its process was restarted.
+    has_restarted: bool,
 }
 
 pub(super) struct Connection {
@@ -129,6 +131,7 @@ impl Task {
         match &state.announced {
             Some(before) if *before == incarnation => return self.note_way(&peer),
             Some(_) => {
+                state.has_restarted = true;
                 // An error says that it is gone already.
                 let _ = self.swarm.disconnect_peer_id(peer);
                 return;
@@ -192,7 +195,12 @@ impl Task {
             self.note_way(&peer);
             return;
         }
+        let has_restarted = state.has_restarted;
         self.state.redial.failed(&Target::Relayed(peer), now, jitter());
+        if has_restarted {
+            // Its new process listens already, and containers' packets wait for it.
+            self.state.redial.hurry(&Target::Member(peer), now);
+        }
         self.peers.usage().closed(&peer);
         self.peers.set_linked(peer, false);
         let announced = self.state.peers.remove(&peer).is_some_and(|state| state.announced.is_some());

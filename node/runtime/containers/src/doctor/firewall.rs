@@ -2,7 +2,6 @@
 
 use godwit_dataplane::host_firewall::firewalld;
 use godwit_dataplane::{nft, tunnel};
-use nix::net::if_::if_nametoindex;
 use serde_json::Value;
 
 use super::Check;
@@ -13,7 +12,7 @@ pub(super) async fn checks() -> impl Iterator<Item = Check> {
 
 async fn policies() -> Option<Check> {
     let name = "firewall: firewalld";
-    let is_running = if_nametoindex(tunnel::DEVICE).is_ok();
+    let is_running = tunnel::Tunnel::is_attached();
     Some(match (firewalld::has_policies(&firewalld::table().await?), is_running) {
         (true, _) => Check::new(name, true, "Godwit's policies accept containers' packets", ""),
         (false, true) => {

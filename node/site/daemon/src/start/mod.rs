@@ -96,6 +96,9 @@ const USUAL_INTERVAL: Millis = Millis(5_000);
 /// Builds and recovers a site. Also returns the task that serves the API.
 pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, JoinHandle<()>)> {
     godwit_containers::systemd::watchdog::allow_transition();
+    // First, so that containers' packets wait for the rest of the start instead of being dropped.
+    let (tunnel, leaving) = Tunnel::new();
+    tunnel.reattach();
     let founding = genesis::load(&config.genesis)?;
     prepare_directories(&config)?;
     let reserve = open_reserve(&config);
@@ -105,7 +108,6 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
     ledger.accept(Accepted::new([], config.operators.iter().copied().chain(own_operator)));
 
     // Set up the engine and the load monitor.
-    let (tunnel, leaving) = Tunnel::new();
     let engine = engine_config(&config, &founding, tunnel.clone());
     let (range, warm) = (engine.range, WarmStore::new(config.warm));
     let node = kubernetes::Node::open(&config.engine).await?;
