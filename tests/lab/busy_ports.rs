@@ -27,7 +27,8 @@ fn no_connection_through_an_entry_port_fails_in_thirty_moves() -> Result<()> {
     moves_under_load(Load::new("busy", 8).with("--publish", "8080:8080").with("--publish-at", "all"))
 }
 
-/// Uses each of two ports towards one site, and later towards the other. Asks again on the later connections when its input ends.
+/// Uses each of two ports towards one site, and later towards the other. When its input ends, it asks again on the later
+/// connections, and sends a FIN first on two further ones.
 const REUSING_CLIENT: &str = "
 import http.client, socket, sys, time
 def ask(connection, then):
@@ -42,12 +43,16 @@ def dial(port, site):
     connection.sock.connect((site, 8080))
     return connection
 for port, site in enumerate(sys.argv[1:], 20000): ask(dial(port, site), 'close')
-time.sleep(12)  # A site remembers the address that a closed connection has dialled for 10 s.
+time.sleep(4)  # A site keeps the conntrack entry of a closed connection for 2 s.
 kept = [dial(port, site) for port, site in enumerate(sys.argv[:0:-1], 20000)]
-for connection in kept: ask(connection, 'keep-alive')
+half_closed = [dial(0, site) for site in sys.argv[1:]]
+for connection in kept + half_closed: ask(connection, 'keep-alive')
 print(flush=True)
 sys.stdin.read()
 for connection in kept: ask(connection, 'close')
+for connection in half_closed:
+    connection.sock.shutdown(socket.SHUT_WR)
+    assert not connection.sock.recv(1)
 ";
 
 #[test]

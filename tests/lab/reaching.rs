@@ -206,11 +206,6 @@ fn connections_survive(scene: &Scene) -> Result<()> {
         if to == "s4" {
             mesh.node(3).power_off()?;
             expect(&mut scene.lan(&["udp", "10.99.0.4", "9000"])?, "send", "refused")?;
-        } else if from == "s1" {
-            mesh.until("Docker has removed its copy and its conntrack entries", LONG, |mesh| {
-                ensure!(mesh.node(1).site().shell("docker ps -aq")?.lines().count() == 1);
-                Ok(())
-            })?;
         }
         count(&mut clients, &mut counted)?;
         datagrams.iter_mut().try_for_each(|client| expect(client, "send", "echo"))?;

@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddrV4};
 use std::time::Duration;
 
 use netlink_packet_netfilter::conntrack::{
-    self, ConntrackAttribute, ConntrackMessage, IPTuple, ProtoInfo, ProtoInfoTCP, ProtoTuple, Tuple,
+    self, ConntrackAttribute, ConntrackMessage, IPTuple, ProtoInfo, ProtoInfoTCP, ProtoTuple, Status, Tuple,
 };
 use netlink_packet_netfilter::{
     NetfilterHeader, NetfilterMessage, NetfilterMessageInner, NetfilterProtoFamily, NetfilterSubsystem,
@@ -14,7 +14,7 @@ use rtnetlink::packet_core::{DefaultNla, Emitable, NLA_F_NESTED};
 use rtnetlink::sys::protocols::NETLINK_NETFILTER;
 use rtnetlink::sys::{Socket, SocketAddr};
 
-use super::netlink;
+use super::{netlink, reply_routing};
 use crate::Protocol;
 
 /// The default of `nf_conntrack_tcp_timeout_time_wait`.
@@ -33,37 +33,18 @@ const CLOSED_STATES: [u8; 2] = [7, 8];
 /// `TCP_CONNTRACK_SYN_SENT`.
 const SYN_SENT: u8 = 1;
 
-/// A TCP or UDP connection over IPv4.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Connection {
-    pub protocol: Protocol,
-    pub client: SocketAddrV4,
-    /// The address that the client connected to.
-    pub dialled: SocketAddrV4,
-    /// The address that answers; it differs from `dialled` after DNAT.
-    pub server: SocketAddrV4,
-    /// Whether its entry outlives that of a connection in TIME-WAIT.
-    pub lasts: bool,
-}
-
 /// A conntrack entry of TCP or UDP over IPv4, with the source and destination of each direction.
 pub(super) struct Flow {
     pub protocol: Protocol,
     pub original: [SocketAddrV4; 2],
     pub reply: [SocketAddrV4; 2],
-    /// As [`Connection::lasts`].
+    /// Whether its entry outlives that of a connection in TIME-WAIT.
     pub lasts: bool,
 }
 
-/// The connections of this thread's network namespace whose destination was translated, without the closed ones. Blocks.
-pub fn translated() -> io::Result<Vec<Connection>> {
-    let mut found = Vec::new();
-    each_flow(|Flow { protocol, original: [client, dialled], reply: [server, _], lasts, .. }, attributes| {
-        if dialled.ip() != server.ip() && !attributes.iter().any(is_closed) {
-            found.push(Connection { protocol, client, dialled, server, lasts });
-        }
-    })?;
-    Ok(found)
+/// Fails if the kernel does not list its entries. Blocks.
+pub fn check_listing() -> io::Result<()> {
+    each_flow(|_, _| ())
 }
 
 /// Passes each flow of this thread's network namespace, with its attributes. Blocks.
@@ -111,18 +92,20 @@ pub(super) fn delete(which: impl Fn(&Flow) -> bool) -> io::Result<()> {
     sent
 }
 
-/// Deletes the entries of a returning container's closed TCP connections and unanswered SYNs, by its IPv4 and IPv6 addresses.
+/// Deletes the TCP entries that an arriving container's earlier stay has left, by its IPv4 and IPv6 addresses. The entries of the open
+/// connections that enter or leave the mesh at this site stay, since all their packets have passed here meanwhile.
 ///
-/// They stay for [`TIME_WAIT`], in which the container may use their ports at another site. Conntrack would take the segments of
-/// such a connection for invalid ones of the old entry, and they would miss their route through the tunnel.
-pub(super) async fn forget_closed(addresses: Vec<IpAddr>) {
-    let forget = move || addresses.into_iter().try_for_each(delete_closed);
+/// The others have missed what happened at other sites: a connection that came through the tunnel has gone on, and the ports of a
+/// closed one or of an unanswered SYN may be in use again. Conntrack would call their segments invalid, which many firewalls drop.
+/// They are not deleted when the container leaves, because this site relays its replies until the new site knows a shorter way.
+pub(super) async fn forget_stale(addresses: Vec<IpAddr>) {
+    let forget = move || addresses.into_iter().try_for_each(delete_stale);
     if let Err(error) = tokio::task::spawn_blocking(forget).await.unwrap_or_else(|error| Err(error.into())) {
         tracing::warn!(%error, "cannot delete conntrack entries: a connection that reuses a port may be reset");
     }
 }
 
-fn delete_closed(address: IpAddr) -> io::Result<()> {
+fn delete_stale(address: IpAddr) -> io::Result<()> {
     let (family, listings) = if address.is_ipv4() {
         (NetfilterProtoFamily::IPv4, vec![by_source(ORIGINAL, address), by_source(REPLY, address)])
     } else {
@@ -161,13 +144,31 @@ fn by_source(direction: u16, address: IpAddr) -> NetfilterMessageInner {
     NetfilterMessageInner::Other { subsys: NetfilterSubsystem::Conntrack, message_type: GET, attributes }
 }
 
-/// Whether an entry is of a closed TCP connection that this address has begun or answered, or of an unanswered SYN from it.
+/// Whether an entry is of this address's TCP connection that is closed or has only passed through, or of its unanswered SYN.
 fn is_stale_of(address: IpAddr, attributes: &[ConntrackAttribute]) -> bool {
     let is_source = |part: &Tuple| matches!(part, Tuple::Ip(ends) if ends.contains(&IPTuple::SourceAddress(address)));
     let is_its = |attribute: &ConntrackAttribute| matches!(attribute, ConntrackAttribute::CtaTupleOrig(it) | ConntrackAttribute::CtaTupleReply(it) if it.iter().any(is_source));
     let has_begun = |attribute: &ConntrackAttribute| matches!(attribute, ConntrackAttribute::CtaTupleOrig(it) if it.iter().any(is_source));
-    attributes.iter().any(is_its) && attributes.iter().any(is_closed)
+    attributes.iter().any(is_its) && (attributes.iter().any(is_closed) || has_passed_through(attributes))
         || attributes.iter().any(has_begun) && attributes.iter().any(is_unanswered_syn)
+}
+
+/// Whether an entry is of a TCP connection that enters the mesh at another site, and that this site does not translate.
+fn has_passed_through(attributes: &[ConntrackAttribute]) -> bool {
+    let (mut is_tcp, mut is_marked, mut is_translated) = (false, false, false);
+    for attribute in attributes {
+        match attribute {
+            ConntrackAttribute::CtaProtoInfo(parts) => {
+                is_tcp = parts.iter().any(|part| matches!(part, ProtoInfo::TCP(_)))
+            }
+            ConntrackAttribute::CtaMark(mark) => is_marked = mark & reply_routing::MARK != 0,
+            ConntrackAttribute::CtaStatus(its) => {
+                is_translated = its.contains(Status::SrcNat) || its.contains(Status::DstNat)
+            }
+            _ => {}
+        }
+    }
+    is_tcp && is_marked && !is_translated
 }
 
 pub(super) fn is_unanswered_syn(attribute: &ConntrackAttribute) -> bool {
@@ -246,27 +247,9 @@ mod tests {
     use crate::nft;
     use crate::testing::ip;
 
-    /// As root: in a network namespace of its own.
-    #[test]
-    fn a_connection_through_a_published_port_is_listed_and_a_direct_one_is_not() {
-        std::thread::spawn(|| {
-            nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).unwrap();
-            ip("link set lo up");
-            let publish = "table ip t { chain c { type nat hook output priority -100; tcp dport 8080 dnat to 127.0.0.3:80; }; }\n";
-            tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(nft::apply(publish)).unwrap();
-            let [dialled, server]: [SocketAddrV4; 2] = ["127.0.0.2:8080", "127.0.0.3:80"].map(|it| it.parse().unwrap());
-            let _listener = TcpListener::bind(server).unwrap();
-            let (through, _direct) = (TcpStream::connect(dialled).unwrap(), TcpStream::connect(server).unwrap());
-            let client = through.local_addr().unwrap().to_string().parse().unwrap();
-            assert_eq!(translated().unwrap(), [Connection { protocol: Protocol::Tcp, client, dialled, server, lasts: true }]);
-        })
-        .join()
-        .unwrap();
-    }
-
     /// As root: in a network namespace of its own. All clients have the address 127.0.0.1.
     #[test]
-    fn only_the_containers_closed_connections_are_forgotten() {
+    fn only_the_containers_closed_and_passing_connections_are_forgotten() {
         std::thread::spawn(|| {
             nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).unwrap();
             ip("link set lo up");
@@ -282,16 +265,20 @@ mod tests {
                 }
                 ends
             };
+            let mark = format!("ct mark set {}", reply_routing::MARK);
+            let through_tunnel = format!("table ip t {{ chain d {{ type filter hook output priority -110; ip daddr 127.0.0.6 {mark}; }}; }}\n");
+            runtime.block_on(nft::apply(&through_tunnel)).unwrap();
+            let _marked = [pair("127.0.0.6:80", 0), pair("127.0.0.6:8080", 0)];
             let _all = [pair("127.0.0.2:8080", 2), pair("127.0.0.4:80", 2), pair("127.0.0.5:8080", 1), pair("127.0.0.3:80", 0)];
             let dialled_after = |container: [u8; 4]| {
-                runtime.block_on(forget_closed(vec![container.into()]));
+                runtime.block_on(forget_stale(vec![container.into()]));
                 let mut hosts = Vec::new();
                 each_flow(|flow, _| hosts.push(flow.original[1].ip().octets()[3])).unwrap();
                 hosts.sort_unstable();
                 hosts
             };
-            assert_eq!(dialled_after([127, 0, 0, 3]), [3, 4, 5]);
-            assert_eq!(dialled_after([127, 0, 0, 1]), [3, 5]);
+            assert_eq!(dialled_after([127, 0, 0, 3]), [3, 4, 5, 6, 6]);
+            assert_eq!(dialled_after([127, 0, 0, 1]), [3, 5, 6]);
 
             runtime.block_on(nft::apply("table ip6 t { chain c { type filter hook output priority 0; ct state new accept; }; }\n")).unwrap();
             let listener = TcpListener::bind("[::1]:81").unwrap();
@@ -307,7 +294,7 @@ mod tests {
                 count
             };
             assert_eq!(entries(), 2);
-            runtime.block_on(forget_closed(vec![std::net::Ipv6Addr::LOCALHOST.into()]));
+            runtime.block_on(forget_stale(vec![std::net::Ipv6Addr::LOCALHOST.into()]));
             assert_eq!(entries(), 1);
         })
         .join()

@@ -196,10 +196,10 @@ impl Routes {
         Ok(device)
     }
 
-    /// Deletes the conntrack entries of an arriving container's closed connections.
-    pub async fn forget_closed(&self, address: Address) {
+    /// Deletes the conntrack entries that an arriving container's earlier stay has left.
+    pub async fn forget_stale(&self, address: Address) {
         let six = ipv6::is_enabled().then(|| self.range.to_ipv6(address.0).into());
-        conntrack::forget_closed([address.0.into()].into_iter().chain(six).collect()).await;
+        conntrack::forget_stale([address.0.into()].into_iter().chain(six).collect()).await;
     }
 
     /// Holds SYNs for an address, until its next hop is set to anything but [`NextHop::Nowhere`]. Other packets pass. Without this,

@@ -13,7 +13,7 @@
 
 use super::firewall::{Family, Table, hook, mark};
 use super::interface::BRIDGE;
-use super::{Range, outgoing, packet_buffer, tunnel};
+use super::{Range, outgoing, packet_buffer, relay, tunnel};
 
 pub(crate) const SECTION: &str = "godwit-replies";
 
@@ -43,7 +43,7 @@ pub(crate) fn table(mesh: Range, family: &Family) -> Table {
 
 /// The rules that choose the packets for the tunnel.
 ///
-/// A connection is marked if it comes through the tunnel, and until it finds another way. The host's own connection is not marked
+/// A connection is marked if it comes through the tunnel, and until it finds another way. The host's and the relay's own connections are not marked
 /// by a packet that has [come back](super::returned). A packet from the tunnel gets the mark of its reply, because a reverse path
 /// filter looks up that reply's route with it.
 ///
@@ -53,6 +53,7 @@ pub(crate) fn table(mesh: Range, family: &Family) -> Table {
 /// A flow keeps the state `new` until its peer answers, which may be never. Only a flow's first packet has an unconfirmed entry.
 fn marking(Family { ip, range, .. }: &Family, forged: &str) -> String {
     let (tunnel, hold, out) = (tunnel::DEVICE, packet_buffer::DEVICE, outgoing::DEVICE);
+    let settled = MARK | relay::rules::MARK;
     let (header, foreign, unmarked) = (hook::MARK_REPLIES, !mark::ROUTING, !MARK);
     let (mark, keep) = (format!("meta mark set meta mark | {}", mark::REPLY), format!("ct mark set ct mark | {MARK}"));
     let (from_client, has_returned) =
@@ -66,7 +67,7 @@ fn marking(Family { ip, range, .. }: &Family, forged: &str) -> String {
          {ip} daddr {range} meta mark set meta mark & {foreign}\n\
          {from_client} {ip} daddr {range} {mark}\n\
          {from_client} ct status & confirmed == 0 {keep}\n\
-         {from_client} ct mark & {MARK} == 0 fib saddr type != local {keep}\n\
+         {from_client} ct mark & {settled} == 0 fib saddr type != local {keep}\n\
          iifname != {{ {tunnel}, {hold}, {out}, {BRIDGE} }} {ip} daddr {range} ct mark & {MARK} != 0 ct mark set ct mark ^ {MARK}\n\
          {ip} daddr {range} accept\n\
          ct state new,invalid meta l4proto tcp iifname {{ {BRIDGE}, {out}, {tunnel} }} {ip} saddr {range} \

@@ -1,10 +1,10 @@
 //! Lists and ends the connections through this site's ports, by their conntrack entries. All calls block.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddrV4};
 
-use godwit_protocol::{Address, ContainerId};
+use godwit_protocol::Address;
 
 use super::{Pool, Row, Server};
 use crate::Protocol;
@@ -14,13 +14,12 @@ use crate::interface::own_addresses;
 /// A port of this site at one address or at all, and a server behind it.
 type Forward = (Protocol, Option<Ipv4Addr>, u16, SocketAddrV4);
 
-/// The container of each forward to these servers of the rows' pools.
-fn forwards(rows: &[Row], servers: impl Fn(&Pool) -> &Vec<Server>) -> HashMap<Forward, ContainerId> {
-    let mut all = HashMap::new();
+/// The forwards to these servers of the rows' pools.
+fn forwards(rows: &[Row], servers: impl Fn(&Pool) -> &Vec<Server>) -> HashSet<Forward> {
+    let mut all = HashSet::new();
     for row in rows {
         for at in row.ipv4_addresses() {
-            let forward = |server: &Server| ((row.protocol, at, row.port, server.endpoint()), server.container);
-            all.extend(servers(&row.pool).iter().map(forward));
+            all.extend(servers(&row.pool).iter().map(|server| (row.protocol, at, row.port, server.endpoint())));
         }
     }
     all
@@ -36,9 +35,8 @@ fn forwards_of(&Flow { protocol, original: [_, dialled], reply: [server, _], .. 
 /// their port, and the UDP flows that lead past a port's servers. A flow keeps its first NAT decision for as long as its client
 /// sends. Conntrack is not asked if the change can have outdated nothing.
 pub fn end_outdated(before: &[Row], now: &[Row]) -> io::Result<()> {
-    let keys = |forwards: HashMap<Forward, ContainerId>| forwards.into_keys().collect::<HashSet<_>>();
-    let [had, has] = [before, now].map(|rows| keys(forwards(rows, |pool| &pool.members)));
-    let [served, serves] = [before, now].map(|rows| keys(forwards(rows, |pool| &pool.serving)));
+    let [had, has] = [before, now].map(|rows| forwards(rows, |pool| &pool.members));
+    let [served, serves] = [before, now].map(|rows| forwards(rows, |pool| &pool.serving));
     let closed = &had - &has;
     let changed_udp: HashSet<_> = served
         .symmetric_difference(&serves)
@@ -57,18 +55,6 @@ pub fn end_outdated(before: &[Row], now: &[Row]) -> io::Result<()> {
             && [None, Some(*dialled.ip())].iter().any(|at| changed_udp.contains(&(*at, dialled.port())));
         is_among(&closed) && !is_among(&has) || has_changed && !is_among(&serves)
     })
-}
-
-/// The open TCP connections through these ports: each one's container, and its client and server as that sees them.
-pub fn connections(rows: &[Row]) -> io::Result<Vec<(ContainerId, [SocketAddrV4; 2])>> {
-    let (containers, mut found) = (forwards(rows, |pool| &pool.members), Vec::new());
-    conntrack::each_flow(|flow, attributes| {
-        if flow.protocol == Protocol::Tcp && !attributes.iter().any(conntrack::is_closed) {
-            let container = forwards_of(&flow).iter().find_map(|forward| containers.get(forward));
-            found.extend(container.map(|container| (*container, [flow.reply[1], flow.reply[0]])));
-        }
-    })?;
-    Ok(found)
 }
 
 /// Whether clients have open TCP connections to a container of this site.

@@ -5,7 +5,7 @@ use crate::firewall::{Table, hook, mark};
 use crate::ports::PortTable;
 
 /// The mark of the relay's sockets, and the bit of a connection's mark that follows from it.
-pub(super) const MARK: u32 = 0x0400_0000;
+pub(crate) const MARK: u32 = 0x0400_0000;
 
 /// Over IPv4 the relay gets the site's address, to which replies return from any site. Over IPv6 its source is not the host's, so
 /// a policy rule has to keep the replies here.

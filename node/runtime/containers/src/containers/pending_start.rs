@@ -316,7 +316,7 @@ impl Containers {
                 .await?;
             let address = deploy.address;
             self.routes.hold_outgoing(address).await;
-            tokio::join!(self.engine.connect(found, holder), self.routes.forget_closed(address)).0?;
+            tokio::join!(self.engine.connect(found, holder), self.routes.forget_stale(address)).0?;
             link_local::settle(holder, address).await.map_err(ErrorKind::from)
         }
         .await;

@@ -134,11 +134,11 @@ async fn notrack() -> Check {
 }
 
 async fn tracked_connections() -> Check {
-    let listed = tokio::task::spawn_blocking(conntrack::translated).await.unwrap_or_else(|error| Err(error.into()));
+    let listed = tokio::task::spawn_blocking(conntrack::check_listing).await.unwrap_or_else(|error| Err(error.into()));
     let found =
-        listed.as_ref().map_or_else(|error| format!("cannot be listed: {error}"), |_| "can be listed".to_owned());
-    let remedy = "modprobe nf_conntrack_netlink; without it a connection through a published port resumes after a move only \
-        when its client sends";
+        listed.as_ref().map_or_else(|error| format!("cannot be listed: {error}"), |()| "can be listed".to_owned());
+    let remedy =
+        "modprobe nf_conntrack_netlink; without it UDP flows do not survive a move, and do not end with their ports";
     Check::advice("tracked connections", listed.is_ok(), found, remedy)
 }
 
