@@ -92,6 +92,9 @@ fn moves_under_load(load: Load) -> Result<()> {
     let (connections, failed) = answers.iter().fold((0, 0), |sum, one| (sum.0 + one.connections, sum.1 + one.failed));
     let stall = answers.iter().map(|one| one.max_stall_ms).fold(0.0, f64::max);
     println!("{connections} connections in {:.0?}, the longest stall {stall} ms", began.elapsed());
+    // A lost SYN or SYN-ACK costs its client a second. So does a downtime of that length.
+    let repeated = run(mesh.node(1).site().lab().backbone("nstat").args(["-asz", "TcpExtTCPSynRetrans"]))?;
+    println!("{}", repeated.lines().last().unwrap_or_default());
     let mut rates = Vec::new();
     for one in &answers {
         // The clients begin within a second, and count in steps of 10 ms.
