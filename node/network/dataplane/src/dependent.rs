@@ -18,7 +18,14 @@ pub async fn connections(range: Range) -> Result<BTreeMap<Address, u32>, Error> 
                 *counts.entry(container).or_default() += 1;
             }
         });
-        listed.map(|()| counts).map_err(|error| Error::Network(format!("list the tracked connections: {error}")))
+        let ipv6 = listed.and_then(|()| super::outbound::over_ipv6(range));
+        let counted = ipv6.map(|flows| {
+            for flow in flows.iter().filter(|flow| flow.is_translated) {
+                *counts.entry(Address(flow.container)).or_default() += 1;
+            }
+            counts
+        });
+        counted.map_err(|error| Error::Network(format!("list the tracked connections: {error}")))
     };
     tokio::task::spawn_blocking(count).await?
 }

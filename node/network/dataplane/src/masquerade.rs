@@ -13,7 +13,9 @@ pub(crate) const SECTION: &str = "godwit-outbound";
 ///
 /// The bridge's MTU may exceed the uplink's, and many networks lose the ICMP message that says so. So a container's SYN announces no
 /// larger segments than its route carries.
-pub(crate) fn table(Family { ip, range, .. }: &Family) -> Table {
+///
+/// Without an IPv6 route, connections are reset. The kernel's own ICMP errors have a limited rate, so some programs would wait.
+pub(crate) fn table(family @ Family { ip, range, .. }: &Family) -> Table {
     let (leaves, devices) = (
         format!("{ip} saddr {range} {ip} daddr != {range}"),
         [BRIDGE, tunnel::DEVICE, packet_buffer::DEVICE].join(", "),
@@ -26,7 +28,17 @@ pub(crate) fn table(Family { ip, range, .. }: &Family) -> Table {
         "chain clamp-mss {{\n{}\n{leaves} tcp flags & (syn | rst) == syn tcp option maxseg size set rt mtu\n}}\n",
         hook::CLAMP_MSS
     );
-    Table::new(format!("{ip} {SECTION}"), translate + &clamp)
+    let (name, body) = (format!("{ip} {SECTION}"), translate + &clamp);
+    if !family.is_ipv6() {
+        return Table::new(name, body);
+    }
+    let refuse = format!(
+        "chain refuse-unrouted {{\n{}\n\
+         iifname {BRIDGE} {leaves} tcp flags & (syn | ack) == syn fib daddr type unreachable reject with tcp reset\n}}\n",
+        hook::REFUSE_UNROUTED
+    );
+    // Older kernels reject nothing before routing.
+    Table::new(name, refuse + &body).or(body).optional("containers' IPv6 connections to the outside get no answer")
 }
 
 #[cfg(test)]
@@ -82,6 +94,29 @@ mod tests {
             let raw = || UdpSocket::from(Socket::new(Domain::IPV4, Type::RAW, Some(OTHER_PROTOCOL.into())).unwrap());
             let [sender, receiver] = [&container, &outside].map(|namespace| inside(namespace, raw).join().unwrap());
             assert_eq!(seen_by(&receiver, &sender, 0).ip(), SITE);
+        })
+        .join()
+        .unwrap();
+    }
+
+    /// As root: in network namespaces of its own.
+    #[test]
+    fn ipv6_leaves_with_the_sites_address_and_is_refused_where_it_has_no_route() {
+        std::thread::spawn(|| {
+            become_site();
+            let (container, inner) = neighbour("k0", "fd00:67::a32:2/64", "fd00:67::a32:1");
+            let (outside, outer) = neighbour("c0", "2001:db8::2/64", "2001:db8::1");
+            ip(&format!("link set k0 master {BRIDGE}"));
+            ip("addr add 2001:db8::1/64 dev c0 nodad");
+            runtime().block_on(Firewall::new(RANGE).open(SECTION, |_| ())).unwrap();
+            let connect = |to: &'static str| inside(&container, move || TcpStream::connect(to)).join().unwrap();
+            let listener = inside(&outside, || TcpListener::bind("[::]:80").unwrap()).join().unwrap();
+            let _client = connect("[2001:db8::2]:80").unwrap();
+            inner.send_to(&[1], outer.local_addr().unwrap()).unwrap();
+            for seen in [listener.accept().unwrap().1, outer.recv_from(&mut [0]).expect("it arrives").1] {
+                assert_eq!(seen.ip().to_string(), "2001:db8::1");
+            }
+            assert_eq!(connect("[2001:db8:9::2]:80").unwrap_err().kind(), std::io::ErrorKind::ConnectionRefused);
         })
         .join()
         .unwrap();

@@ -22,7 +22,7 @@ use netlink_packet_netfilter::{NetfilterMessage, NetfilterProtoFamily};
 use rtnetlink::packet_core::{DefaultNla, NLM_F_CREATE, NLM_F_EXCL, Nla};
 use serde::{Deserialize, Serialize};
 
-use super::conntrack::{Filter, connect, each_entry, is_closed, is_unanswered_syn, request_in};
+use super::conntrack::{Filter, TIME_WAIT, connect, each_entry, is_closed, is_unanswered_syn, request_in};
 use super::reply_routing::MARK;
 use super::{Range, netlink};
 
@@ -129,6 +129,33 @@ pub fn entered(range: Range) -> io::Result<Vec<Lease>> {
     list(all, |entry| entry.lease(entry.served(range)).filter(|_| entry.mark & MARK == 0))
 }
 
+/// A container's open flow over IPv6.
+pub(crate) struct Ipv6Flow {
+    pub container: Ipv4Addr,
+    pub is_tcp: bool,
+    /// The container's port, if the container has begun the conntrack entry.
+    pub begun_at: Option<u16>,
+    /// Whether this site masquerades or relays it.
+    pub is_translated: bool,
+}
+
+/// The containers' open connections and UDP streams over IPv6. A single exchange by UDP, such as a DNS query, is no stream.
+pub(crate) fn over_ipv6(range: Range) -> io::Result<Vec<Ipv6Flow>> {
+    let container_of = |flow: Flow| Some((range.to_ipv4(flow.container.ip())?, flow));
+    let mut found = Vec::new();
+    each_open(Filter::Attributes(NetfilterProtoFamily::IPv6, Vec::new()), |entry| {
+        let served = entry.answered.and_then(container_of);
+        let Some((container, flow)) = served.or(entry.begun.and_then(container_of)) else { return };
+        let is_tcp = Protocol::from(flow.protocol) == Protocol::Tcp;
+        let lasts = u64::from(entry.seconds) > TIME_WAIT.as_secs() + u64::from(LEASE_MARGIN_S);
+        let is_open = if is_tcp { lasts } else { entry.status.contains(Status::Assured) };
+        let is_translated = entry.is_masqueraded() || entry.mark & crate::relay::rules::MARK != 0;
+        let begun_at = served.is_none().then_some(flow.container.port());
+        found.extend(is_open.then_some(Ipv6Flow { container, is_tcp, begun_at, is_translated }));
+    })?;
+    Ok(found)
+}
+
 /// The flows that the target of a container's move must know. Those of its clients come last, and are [reversed](Flow::reversed):
 /// a target of 0.4.0 ignores them then.
 ///
@@ -200,10 +227,16 @@ pub fn end(flows: &[Flow]) -> io::Result<()> {
     flows.iter().try_for_each(|flow| netlink::send(&kernel, flow.deletion(), 0))
 }
 
-/// What `select` makes of the entries of open flows, the longest-lived first. An unanswered SYN is no flow yet: a container repeats it
-/// at its next site, which masquerades it anew.
+/// What `select` makes of the entries of open flows, the longest-lived first.
 fn list(filter: Filter, select: impl Fn(&Entry) -> Option<Lease>) -> io::Result<Vec<Lease>> {
     let mut found = Vec::new();
+    each_open(filter, |entry| found.extend(select(entry)))?;
+    found.sort_by_key(|lease| std::cmp::Reverse(lease.seconds));
+    Ok(found)
+}
+
+/// An unanswered SYN is no flow yet: a container repeats it at its next site, which masquerades it anew.
+fn each_open(filter: Filter, mut each: impl FnMut(&Entry)) -> io::Result<()> {
     each_entry(filter, |attributes| {
         let mut entry = Entry { begun: None, answered: None, status: Status::empty(), mark: 0, seconds: 0 };
         for attribute in attributes {
@@ -219,10 +252,8 @@ fn list(filter: Filter, select: impl Fn(&Entry) -> Option<Lease>) -> io::Result<
                 _ => {}
             }
         }
-        found.extend(select(&entry));
-    })?;
-    found.sort_by_key(|lease| std::cmp::Reverse(lease.seconds));
-    Ok(found)
+        each(&entry);
+    })
 }
 
 impl Lease {

@@ -32,6 +32,7 @@ pub const MARK_REPLIES: &str = "type filter hook prerouting priority dstnat + 10
 pub const HOLD_SYNS: &str = "type filter hook prerouting priority dstnat + 11;";
 /// After [`MARK_REPLIES`], which it overrides.
 pub const RELAY_REPLIES: &str = "type filter hook prerouting priority dstnat + 12;";
+pub const REFUSE_UNROUTED: &str = "type filter hook prerouting priority filter;";
 
 // To the host.
 

@@ -100,7 +100,7 @@ impl Wanted {
         let (range, mut tables) = (self.range, Vec::new());
         for family in &self.families {
             tables.extend([reply_routing::table(range, family), returned::table(family), syn_hold::table(family)]);
-            tables.extend((!family.is_ipv6()).then(|| masquerade::table(family)));
+            tables.push(masquerade::table(family));
             tables.extend(self.has_tunnel.then(|| reply_routing::past_the_host(family)));
             tables.extend(self.arriving.iter().map(|arriving| outgoing::table(range, family, arriving)));
         }

@@ -7,9 +7,10 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 use godwit_protocol::Address;
 
 use super::{Pool, Row, Server};
-use crate::Protocol;
 use crate::conntrack::{self, Flow};
 use crate::interface::own_addresses;
+use crate::outbound::{self, Ipv6Flow};
+use crate::{Protocol, Range};
 
 /// A port of this site at one address or at all, and a server behind it.
 type Forward = (Protocol, Option<Ipv4Addr>, u16, SocketAddrV4);
@@ -58,7 +59,7 @@ pub fn end_outdated(before: &[Row], now: &[Row]) -> io::Result<()> {
 }
 
 /// Whether clients have open TCP connections to a container of this site.
-pub fn has_clients(address: Address) -> io::Result<bool> {
+pub fn has_clients(range: Range, address: Address) -> io::Result<bool> {
     /// The default start of `ip_local_port_range`. After a move the container may have begun the conntrack entry.
     const EPHEMERAL: u16 = 32_768;
     let mut found = false;
@@ -66,5 +67,8 @@ pub fn has_clients(address: Address) -> io::Result<bool> {
         let serves = *second.ip() == address.0 || *first.ip() == address.0 && first.port() < EPHEMERAL;
         found |= protocol == Protocol::Tcp && lasts && serves;
     })?;
-    Ok(found)
+    let serves = |flow: &Ipv6Flow| {
+        flow.is_tcp && flow.container == address.0 && flow.begun_at.is_none_or(|port| port < EPHEMERAL)
+    };
+    Ok(found || outbound::over_ipv6(range)?.iter().any(serves))
 }

@@ -39,6 +39,8 @@ fn table(ports: &[u16]) -> PortTable {
 fn plug(container: &Namespace) {
     ip(&format!("link add k0 type veth peer name eth0 netns {}", container.thread));
     ip(&format!("link set k0 master {BRIDGE} up"));
+    // Neighbour discovery for another's packets needs a link-local address, and the bridge's own is still tentative.
+    ip(&format!("addr add fe80::1/64 dev {BRIDGE} nodad"));
     for line in [
         "link set eth0 up",
         "addr add 10.50.0.2/16 dev eth0",
@@ -143,7 +145,7 @@ fn assert_is_reset(mut end: &TcpStream) {
 fn a_server_is_reached_on_whatever_it_listens_and_sees_its_client_if_that_is_ipv6() {
     scene(|scene| {
         let site = SITE.to_string();
-        // A first packet may wait for neighbour discovery for longer than the relay does.
+        // The first packets on a new link may be lost for longer than the relay waits for one way.
         drop(scene.connect(OUTSIDE, &scene.listen("6")));
         for (port, (families, outside, loopback)) in
             (1..).zip([("4", &*site, &*site), ("6", CLIENT, STAND_IN), ("46", CLIENT, &*site)])
@@ -230,6 +232,9 @@ fn connections_follow_their_container_to_a_site_that_only_the_tunnel_reaches() {
             let listener = scene.listen(families);
             connections.extend([OUTSIDE, LOOPBACK].map(|to| scene.connect(to, &listener)));
         }
+        assert!(crate::ports::flows::has_clients(RANGE, Address(CONTAINER)).unwrap());
+        let dependent = scene.runtime.block_on(crate::dependent::connections(RANGE)).unwrap();
+        assert_eq!(dependent[&Address(CONTAINER)], 4, "a drain counts them");
         ip("link del k0");
         scene.runtime.block_on(scene.routes.set(Address(CONTAINER), NextHop::Tunnel)).unwrap();
         let (second, from_second) = Tunnel::new();

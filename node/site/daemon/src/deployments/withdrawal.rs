@@ -53,7 +53,10 @@ impl Deployments {
             Instant::now() + Duration::from_secs(grace_s.unwrap_or(RunOptions::STOP_TIMEOUT_S).into()),
             known.register.address,
         );
-        while Instant::now() < until && !matches!(spawn_blocking(move || has_clients(address)).await, Ok(Ok(false))) {
+        let range = context.range;
+        while Instant::now() < until
+            && !matches!(spawn_blocking(move || has_clients(range, address)).await, Ok(Ok(false)))
+        {
             sleep(POLL).await;
         }
     }
