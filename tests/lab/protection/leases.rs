@@ -69,7 +69,9 @@ fn a_site_takes_a_checkpoint_before_a_restart() -> Result<()> {
     let scene = Scene::new(&mesh, &small(), RARELY)?;
     let written = scene.write()?;
     scene.owner.stop()?;
-    scene.workload.count().context("a restart has closed the fence")?;
+    // Without its daemon, only the owner itself leads to the container.
+    Workload::at(scene.owner.site(), &scene.address)?.count().context("a restart has closed the fence")?;
+    Workload::at(scene.witness.site(), &scene.address)?;
 
     scene.owner.site().lab().power_off(scene.owner.site())?;
     mesh.taken_over(scene.standby, NAME)?;

@@ -107,8 +107,7 @@ fn tunnel() -> Check {
     let device = Path::new("/dev/net/tun");
     let opened = std::fs::OpenOptions::new().read(true).write(true).open(device);
     let found = opened.as_ref().map_or_else(|error| format!("{}: {error}", device.display()), |_| "works".to_owned());
-    let remedy =
-        "modprobe tun; without it packets are dropped for containers that are frozen, or run on other networks";
+    let remedy = "modprobe tun; without it packets are dropped for containers that are frozen, or run at other sites";
     Check::new("tunnel device", opened.is_ok(), found, remedy)
 }
 
