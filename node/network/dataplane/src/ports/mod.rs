@@ -34,6 +34,8 @@ pub struct PortTable {
     pub sites: BTreeSet<IpAddr>,
     /// The containers that are stopped here. Their new connections are refused at once, also those from other sites.
     pub refused: BTreeSet<Ipv4Addr>,
+    /// The ports that Docker binds for a container of 0.4.0, over IPv6 too. The relay leaves them alone.
+    pub engine_bound: BTreeSet<(Protocol, u16)>,
 }
 
 /// One port of this site.
@@ -68,7 +70,13 @@ pub struct Pool {
 
 impl Default for PortTable {
     fn default() -> Self {
-        Self { rows: Vec::new(), site: Ipv4Addr::UNSPECIFIED, sites: BTreeSet::new(), refused: BTreeSet::new() }
+        Self {
+            rows: Vec::new(),
+            site: Ipv4Addr::UNSPECIFIED,
+            sites: BTreeSet::new(),
+            refused: BTreeSet::new(),
+            engine_bound: BTreeSet::new(),
+        }
     }
 }
 

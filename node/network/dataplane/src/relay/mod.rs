@@ -78,7 +78,7 @@ struct Servers {
 impl Wanted {
     fn of(range: Range, table: &PortTable) -> Self {
         let mut ports = BTreeMap::new();
-        for row in &table.rows {
+        for row in table.rows.iter().filter(|row| !table.engine_bound.contains(&(row.protocol, row.port))) {
             let servers = Servers::of(row, table);
             for address in ipv6_addresses(row) {
                 let listener = Listener { protocol: row.protocol, at: SocketAddrV6::new(address, row.port, 0, 0) };

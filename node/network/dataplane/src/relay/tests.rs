@@ -210,6 +210,8 @@ fn a_connection_outlasts_the_daemon_and_ends_with_its_port() {
         let taken = TcpListener::bind("[::1]:8081").unwrap();
         let problems = scene.set(&table(&[8080, 8081]));
         assert!(matches!(&problems[..], [only] if only.contains("[::]:8081/tcp")), "{problems:?}");
+        let beside_docker = PortTable { engine_bound: [(Protocol::Tcp, 8081)].into(), ..table(&[8080, 8081]) };
+        assert!(scene.set(&beside_docker).is_empty());
         drop(taken);
         assert!(scene.set(&table(&[8080, 8081])).is_empty());
         assert_passes(&client, &server);

@@ -101,7 +101,7 @@ impl Mesh {
     pub fn publish(&self, number: usize, rows: &[Row], refused: &[Ipv4Addr]) {
         let (site, refused) = (&self.sites[number], BTreeSet::from_iter(refused.iter().copied()));
         let sites = (0..3).map(|number| host(number).into()).collect();
-        let table = PortTable { rows: rows.to_vec(), site: host(number), sites, refused };
+        let table = PortTable { rows: rows.to_vec(), site: host(number), sites, refused, ..PortTable::default() };
         within(&site.host, || {
             site.runtime.block_on(site.routes.firewall().set_ports(table)).unwrap();
             let before = std::mem::replace(&mut *site.rows.lock(), rows.to_vec());

@@ -41,6 +41,10 @@ impl Sockets {
         matches!(self.0.get(&port), Some(Socket::Bound(_) | Socket::Engine(_)))
     }
 
+    pub fn engine_bound(&self) -> impl Iterator<Item = Key> {
+        self.0.iter().filter(|(_, socket)| matches!(socket, Socket::Engine(_))).map(|(port, _)| *port)
+    }
+
     pub fn conflict(&self, port: Key) -> Option<PortConflict> {
         if let Some(Socket::Blocked(conflict, _)) = self.0.get(&port) { Some(conflict.clone()) } else { None }
     }

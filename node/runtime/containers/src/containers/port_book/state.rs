@@ -177,6 +177,7 @@ impl BookState {
             sites: self.claims.sites.clone(),
             rows: open.map(|claim| self.claims.row(claim)).collect(),
             refused: self.residents.values().filter(|it| it.is_stopped).map(|it| it.address.0).collect(),
+            engine_bound: self.sockets.engine_bound().collect(),
         })
     }
 }
