@@ -33,6 +33,12 @@ const QUESTIONS_MAX: usize = 16;
 /// The age up to which a holder's last list is the state from which its events begin.
 const LIST_LASTS: Duration = Duration::from_secs(10);
 
+/// The silence of a site after which its containers are unhealthy. A restart of its daemon takes far less.
+const SILENCE: Duration = Duration::from_secs(60);
+
+/// The digits of an engine's id of a container. The mesh's ids are shorter.
+const ENGINE_ID_DIGITS: usize = 64;
+
 /// What a site knows of the containers for all holders.
 pub(super) struct Catalog {
     site: SiteHandle,
@@ -60,6 +66,8 @@ struct Record {
     status: Status,
     /// The last epoch in which it was stopped, or had a result of its health check.
     settled: Option<Epoch>,
+    /// Since when its state has been unknown.
+    unknown_since: Option<Instant>,
 }
 
 /// The parts of a container's specification that are shown.
@@ -180,8 +188,8 @@ impl Holder {
         for view in views.iter().filter(|view| !view.foreign && self.caller.sees(view)) {
             let (record, version) =
                 (records.entry(view.container).or_insert_with(|| Record::new(now)), (view.revision, view.updating));
-            record.observe(view);
-            let entry = |name, details| Entry { view: Arc::clone(view), name, details, status: record.status };
+            let status = record.observe(view, now);
+            let entry = |name, details| Entry { view: Arc::clone(view), name, details, status };
             // A tenant's labels must not steer the operator's proxy.
             if let Some(tenant) = view.tenant.as_ref().filter(|_| self.caller.tenant.is_none()) {
                 entries.push(entry(format!("{tenant}.{}", view.name), Arc::default()));
@@ -233,6 +241,12 @@ impl Holder {
         }
     }
 
+    /// As [`Self::find`]. A program that looks itself up reads its engine's id from `/proc`, which the mesh does not know.
+    pub async fn find_or_itself(&self, name: &str) -> Result<Entry, ApiProblem> {
+        let is_engines = name.len() == ENGINE_ID_DIGITS && name.bytes().all(|digit| digit.is_ascii_hexdigit());
+        self.find(&if is_engines { self.container.to_string() } else { name.to_owned() }).await
+    }
+
     /// The container with a name, an id or a unique beginning of its id.
     pub async fn find(&self, name: &str) -> Result<Entry, ApiProblem> {
         let has_id = |view: &ContainerView| view.container.to_string().starts_with(name);
@@ -254,11 +268,13 @@ impl Record {
             pause: Duration::ZERO,
             status: Status::default(),
             settled: None,
+            unknown_since: None,
         }
     }
 
-    /// Updates the status. A container keeps it while its site is silent, and after a move until its next health check.
-    fn observe(&mut self, view: &ContainerView) {
+    /// Updates the status, and returns the one to show. A container keeps it during a short silence of its site, and after a move
+    /// until its next health check.
+    fn observe(&mut self, view: &ContainerView, now: Instant) -> Status {
         let has_check = self.details.as_ref().is_some_and(|(_, details)| details.has_health_check);
         let (last, health) = (self.status.health, view.health.or(has_check.then_some(Health::Starting)));
         let has_arrived = view.epoch.0 > 1
@@ -284,6 +300,9 @@ impl Record {
             self.settled = Some(view.epoch);
         }
         self.status = Status { exit_code, health };
+        self.unknown_since = (view.state == ContainerState::Unknown).then(|| self.unknown_since.unwrap_or(now));
+        let is_lost = exit_code.is_none() && self.unknown_since.is_some_and(|since| now - since > scaled(SILENCE));
+        if is_lost { Status { exit_code, health: Some(Health::Unhealthy) } } else { self.status }
     }
 }
 
@@ -345,5 +364,23 @@ impl Entry {
         add("io.godwit.site", &view.owner_name);
         view.tenant.iter().for_each(|tenant| add("io.godwit.tenant", tenant));
         labels
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_container_is_unhealthy_only_during_a_long_silence_of_its_site() {
+        let (began, later) = (Instant::now(), 2 * scaled(SILENCE));
+        let mut record = Record::new(began);
+        let mut health = |state, after: Duration| {
+            let view = ContainerView { state, health: None, ..crate::fake::containers().remove(0) };
+            record.observe(&view, began + after).health
+        };
+        assert_eq!(health(ContainerState::Unknown, Duration::ZERO), None);
+        assert_eq!(health(ContainerState::Unknown, later), Some(Health::Unhealthy));
+        assert_eq!(health(ContainerState::Running, later), None);
     }
 }

@@ -145,9 +145,20 @@ pub(super) fn inspected(entry: &Entry) -> Value {
 
 /// The networks that these containers are on.
 pub(super) fn networks(entries: &[Entry]) -> Value {
-    let names = BTreeSet::from_iter(entries.iter().flat_map(|entry| &entry.details.networks));
-    let network = |name: &String| json!({ "Name": name, "Id": network_id(name), "Scope": "local", "Driver": "godwit", "Labels": {}, "Created": NEVER });
-    names.into_iter().map(network).collect()
+    network_names(entries).into_iter().map(described_network).collect()
+}
+
+/// The one of those networks with this name or id.
+pub(super) fn network(entries: &[Entry], wanted: &str) -> Option<Value> {
+    network_names(entries).into_iter().find(|name| *name == wanted || network_id(name) == wanted).map(described_network)
+}
+
+fn network_names(entries: &[Entry]) -> BTreeSet<&str> {
+    entries.iter().flat_map(|entry| &entry.details.networks).map(String::as_str).collect()
+}
+
+fn described_network(name: &str) -> Value {
+    json!({ "Name": name, "Id": network_id(name), "Scope": "local", "Driver": "godwit", "Labels": {}, "Created": NEVER })
 }
 
 fn rfc_3339(time: Time) -> String {

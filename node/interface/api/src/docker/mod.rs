@@ -146,10 +146,12 @@ impl DockerApi {
                 json::info(&status, &sites, &holder.list().await?)
             }
             ["containers", "json"] => list(&holder, &query).await?,
-            ["containers", name, "json"] => json::inspected(&holder.find(name).await?),
+            ["containers", name, "json"] => json::inspected(&holder.find_or_itself(name).await?),
             ["containers", name, "logs"] => return logs::respond(&holder, &holder.find(name).await?, &query).await,
             ["containers", name, "stats"] => return stats::respond(&holder, holder.find(name).await?, &query).await,
             ["networks"] => json::networks(&holder.list().await?),
+            ["networks", name] => json::network(&holder.list().await?, name)
+                .ok_or_else(|| ApiProblem::new(Kind::NotFound, format!("network {name} not found")))?,
             ["events"] => return events::respond(holder, &query).await,
             _ => return Err(refusals::of_read(&path)),
         };

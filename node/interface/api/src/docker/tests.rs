@@ -98,6 +98,17 @@ async fn a_holder_sees_its_tenant_and_no_environment() {
 }
 
 #[tokio::test]
+async fn a_holder_finds_itself_by_its_engines_id_and_then_its_networks() {
+    let (_, api) = mesh();
+    let (_, itself) = ask(&api, PROXY, &format!("GET /containers/{}/json", "ab".repeat(32))).await;
+    assert_eq!(itself["Name"], "/proxy");
+    let id = &itself["NetworkSettings"]["Networks"]["shop_default"]["NetworkID"];
+    let (_, network) = ask(&api, PROXY, &format!("GET /networks/{}", id.as_str().unwrap())).await;
+    assert_eq!((&network["Name"], &network["Id"]), (&json!("shop_default"), id));
+    assert_eq!(ask(&api, PROXY, "GET /networks/absent").await.0, 404);
+}
+
+#[tokio::test]
 async fn a_tenants_first_list_is_whole_long_after_the_operators() {
     let (_, api) = mesh();
     names(&api, PROXY, "").await;

@@ -18,6 +18,7 @@ pub(super) fn arrange(mut services: Vec<Service>, findings: &Findings) -> Vec<Se
     host::link_addresses(&mut services, findings);
     services.iter_mut().for_each(Service::settle_aliases);
     host::note_limits_to_moves(&services, findings);
+    host::note_virtual_hosts(&services, findings);
     groups::form(&mut services, findings);
     for Service { name, deploy, .. } in &services {
         if let Err(reason) = deploy.options.check(deploy.volumes.iter().map(Text::as_str)) {

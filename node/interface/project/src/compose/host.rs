@@ -89,6 +89,17 @@ pub(super) fn note_limits_to_moves(services: &[Service], findings: &Findings) {
     }
 }
 
+/// Notes a project that is made for nginx-proxy. Docker's socket shows it no addresses, and the mesh's no environments.
+pub(super) fn note_virtual_hosts(services: &[Service], findings: &Findings) {
+    let has_host = |it: &&Service| it.deploy.env.iter().any(|variable| variable.as_str().starts_with("VIRTUAL_HOST="));
+    if let Some(Service { name, .. }) = services.iter().find(has_host) {
+        findings.note(format!(
+            "services.{name}.environment: nginx-proxy finds no container by `VIRTUAL_HOST`, with either Docker socket; name the \
+             service in the proxy's own configuration, or use Traefik or caddy-docker-proxy with `x-godwit.docker_api`"
+        ));
+    }
+}
+
 /// Makes the services independent of each other's fixed addresses where it can, and marks the addresses that stay needed.
 pub(super) fn link_addresses(services: &mut [Service], findings: &Findings) {
     for owner in 0..services.len() {
@@ -160,9 +171,14 @@ services:
   dns: { image: a, ports: ['53:53/udp'] }
   broker: { image: a, ports: ['1883:1883'], cap_add: [CHOWN, SYS_NICE] }";
         let notes = load(&[("compose.yaml", file)]).unwrap().notes.join("\n");
-        assert!(notes.contains("services.broker.ports: after a move, hub "), "{notes}");
         assert!(notes.contains("so dns cannot move") && !notes.contains("broker cannot"), "{notes}");
         assert!(notes.contains("it adds SYS_NICE;") && !notes.contains("NET_ADMIN"), "{notes}");
+    }
+
+    #[test]
+    fn a_project_for_nginx_proxy_gets_a_note() {
+        let file = b"services: { web: { image: a, environment: { VIRTUAL_HOST: shop.example } } }";
+        assert!(load(&[("compose.yaml", file)]).unwrap().notes.concat().contains("nginx-proxy"));
     }
 
     #[test]

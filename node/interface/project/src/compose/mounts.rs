@@ -14,7 +14,8 @@ use crate::deployment::run_options::{as_secret, local_path, read_file, split};
 use crate::terminal::input;
 
 const DOCKER_API_OFFER: &str = "Docker's socket shows only one site, and gives root there even if it is bound read-only. With \
-    `x-godwit: {docker_api: true}` the service reads the whole mesh in its place, and can move; `false` silences this note";
+    `x-godwit: {docker_api: true}` the service reads the whole mesh in its place, without environments, and can move; `false` \
+    silences this note";
 
 /// What the top level of a project declares for its services.
 pub(super) struct Declared<'a> {

@@ -10,6 +10,10 @@ use super::host::{MEMORY_CONTROLLER, disk};
 use super::{Check, DEADLINE, PRUNE};
 use crate::engine::docker::{RUNTIME, Store};
 
+const CHANGE_DRIVER: &str = "set \"storage-driver\": \"overlay2\" and \"features\": {\"containerd-snapshotter\": false} in \
+    /etc/docker/daemon.json. Docker then hides its present images and containers, so first save the images that no registry has, \
+    with `docker save`; its volumes stay";
+
 async fn ask(socket: &Path) -> Result<SystemInfo, bollard::errors::Error> {
     let docker = Docker::connect_with_unix(&socket.to_string_lossy(), scaled(DEADLINE).as_secs(), API_DEFAULT_VERSION)?;
     docker.negotiate_version().await?.info().await
@@ -30,18 +34,14 @@ pub(super) async fn checks(socket: &Path) -> Vec<Check> {
         Store::Containerd => ("overlayfs", "containerd's "),
     };
     let (restarts, more) = (restarts(&info), [images(store, &info), selinux(&info)]);
+    let store_root = store.root(&info);
     let driver = info.driver.unwrap_or_default();
     let root = info.docker_root_dir.unwrap_or_default();
     let mut checks = vec![
         Check::new("engine", true, format!("Docker {}", info.server_version.unwrap_or_default()), ""),
         runtime(info.runtimes.unwrap_or_default().get(RUNTIME)),
         restarts,
-        Check::new(
-            "engine: storage",
-            driver == overlay,
-            format!("{whose}{driver}"),
-            r#"set "storage-driver": "overlay2" and "features": {"containerd-snapshotter": false} in /etc/docker/daemon.json"#,
-        ),
+        Check::new("engine: storage", driver == overlay, format!("{whose}{driver}"), CHANGE_DRIVER),
         Check::new(
             "engine: data directory",
             Path::new(&root).is_dir(),
@@ -53,6 +53,7 @@ pub(super) async fn checks(socket: &Path) -> Vec<Check> {
     checks.push(Check::new("engine: cgroups", info.memory_limit != Some(false), cgroup, MEMORY_CONTROLLER));
     checks.extend(more.into_iter().flatten());
     checks.push(disk("disk for the engine", Path::new(&root), PRUNE));
+    checks.extend((store_root != Path::new(&root)).then(|| disk("disk for the engine's images", &store_root, PRUNE)));
     checks
 }
 

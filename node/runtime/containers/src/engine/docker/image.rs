@@ -5,6 +5,7 @@ use std::fs;
 use std::io::BufWriter;
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use bollard::auth::DockerCredentials;
 use bollard::models::{ImageConfig, ImageInspect, ImageInspectRootFs, ImageSummary};
@@ -12,9 +13,11 @@ use bollard::query_parameters::{
     CreateImageOptionsBuilder, ImportImageOptions, ListImagesOptionsBuilder, RemoveImageOptions,
 };
 use futures::{StreamExt, TryStreamExt};
+use godwit_os::deadline::scaled;
 use godwit_protocol::ImageId;
 use serde::Deserialize;
 use tokio::io::AsyncWriteExt;
+use tokio::time::timeout;
 use tokio_util::io::ReaderStream;
 
 use super::blobs::Blobs;
@@ -27,6 +30,9 @@ use crate::{ErrorKind, Layered, NamedImage, image};
 
 /// Beside an image's own size, for its configuration and its archives' headers.
 const ROOM: u64 = 16 << 20;
+
+/// The longest wait for a credential helper, which may wait for a passphrase that nobody types.
+const LOGIN_WAIT: Duration = Duration::from_secs(30);
 
 /// What the engine says of an image.
 pub(super) struct InspectedImage {
@@ -52,7 +58,12 @@ impl DockerRuntime {
 
     pub(super) async fn pull(&self, reference: &str) -> Result<ImageId, ErrorKind> {
         let wanted = reference.to_owned();
-        self.pull_with(reference, on_thread(move || Ok(super::login::find(&wanted))).await?).await
+        let found = timeout(scaled(LOGIN_WAIT), on_thread(move || Ok(super::login::find(&wanted)))).await;
+        let login = found.unwrap_or_else(|_| {
+            tracing::warn!("Docker's credential helper does not answer: pulling without a login");
+            Ok(None)
+        });
+        self.pull_with(reference, login?).await
     }
 
     pub(super) async fn pull_with(
@@ -258,9 +269,9 @@ impl DockerRuntime {
         }
         // The engine keeps the archive until it has unpacked it.
         let needed = 2 * tree_size(&dir) + ROOM;
-        let free = free_bytes(&self.root)?;
+        let free = free_bytes(&self.store_root)?;
         if free < needed {
-            return Err(ErrorKind::DiskFull { path: self.root.clone(), needed, free });
+            return Err(ErrorKind::DiskFull { path: self.store_root.clone(), needed, free });
         }
         let (near, far) = pipe().map_err(ErrorKind::io("create a pipe from", &dir))?;
         let pieces = ReaderStream::with_capacity(near, 1 << 20);
