@@ -52,6 +52,21 @@ check_repository() {
   [ -n "$version" ] || die "$url has no $package for $(dpkg --print-architecture); nothing was changed"
 }
 
+# apt does not see the snap, and would add a second Docker that takes the snap's socket. An upgrade adds none.
+check_docker() {
+  if [ -e /snap/docker/current ] && ! command -v godwit >/dev/null; then
+    die "Godwit cannot use Docker from snap; nothing was changed. Copy your volumes out of /var/snap/docker/common/var-lib-docker, run 'snap remove docker', and run this script again, which installs Docker's package"
+  fi
+  if grep -qs '"userns-remap" *: *"[^"]' /etc/docker/daemon.json; then
+    say "a site takes no containers while Docker has userns-remap: remove that from /etc/docker/daemon.json, or set engine = \"runc\""
+  fi
+  for socket in /run/user/*/docker.sock; do
+    if [ ! -e "$socket" ] || [ -e /run/docker.sock ]; then continue; fi
+    say "a site cannot use rootless Docker: start the system's beside it (systemctl enable --now docker), or set engine = \"runc\""
+    break
+  done
+}
+
 add_repository() {
   install -D -m 644 "$work/key.asc" "$KEYRING"
   sources "$KEYRING" >"$SOURCES"
@@ -97,6 +112,7 @@ main() {
   command -v apt-get >/dev/null || die "this script is for Debian and Ubuntu; elsewhere, unpack the release's tarball into /usr/local"
   [ "$(id -u)" = 0 ] || die "run it as root, for example with sudo"
   umask 022
+  [ "$package" != godwit ] || check_docker
   check_repository
   add_repository
   apt_get install --no-remove "$package=$version" || die "$package $version was not installed; apt says why above"

@@ -43,9 +43,13 @@ pub async fn register_runtime(config: &Config) -> Result<&'static str, CliError>
             "the runc engine needs no configuration"
         });
     };
+    let running = godwit_containers::doctor::running_docker(socket).await;
+    if let Some(unfit) = running.unfit {
+        let (what, reason) = ("register godwit's runtime with Docker".to_owned(), format!("this host has {unfit}"));
+        return Err(CliError::Input { what, reason, remedy: unfit.remedy().to_owned() });
+    }
     let program = program()?;
-    let live_restore = godwit_containers::doctor::lacks_live_restore(socket).await;
-    let registered = daemon_config::register(Path::new(daemon_config::DAEMON_FILE), &program, live_restore);
+    let registered = daemon_config::register(Path::new(daemon_config::DAEMON_FILE), &program, running);
     let failed = |cause| CliError::Input {
         what: "register godwit's runtime with Docker".to_owned(),
         reason: chain(&cause),
@@ -54,6 +58,10 @@ pub async fn register_runtime(config: &Config) -> Result<&'static str, CliError>
     Ok(match registered.map_err(failed)? {
         daemon_config::Registered::Already => "Docker is already configured",
         daemon_config::Registered::Reloaded => "updated Docker's configuration and reloaded Docker",
+        daemon_config::Registered::NeedsRestart => {
+            "updated Docker's configuration, but a reload alone would give this Docker's new containers invalid name servers: \
+             run `systemctl reload docker && systemctl restart docker`. With live-restore, containers keep running"
+        }
         daemon_config::Registered::AtRestart => {
             "updated Docker's configuration; Docker is not running: systemctl start docker"
         }

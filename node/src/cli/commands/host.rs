@@ -79,8 +79,9 @@ pub async fn teardown(config: Option<&Path>, settings: &SettingArgs, out: Out) -
     // A machine without a genesis never ran a site.
     let stopped = if config.genesis.exists() { clear_site(&config).await } else { Ok(0) };
     // After the containers, which Docker stops through the runtime; and even if that failed, or it would name a missing program.
-    if matches!(config.engine, EngineKind::Docker(_)) {
-        daemon_config::unregister(Path::new(daemon_config::DAEMON_FILE))
+    if let EngineKind::Docker(socket) = &config.engine {
+        let running = godwit_containers::doctor::running_docker(socket).await;
+        daemon_config::unregister(Path::new(daemon_config::DAEMON_FILE), running)
             .map_err(failed("remove godwit's runtime from Docker"))?;
     }
     if let EngineKind::Kubernetes(settings) = &config.engine {

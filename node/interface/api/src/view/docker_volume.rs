@@ -26,6 +26,9 @@ pub struct DockerContainerView {
     pub mounts: Vec<DockerMountView>,
     /// On request, the first few files with data that it has written outside its mounts.
     pub files: Vec<String>,
+    /// Its log driver, if that sends its output elsewhere, such as `journald`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub log_driver: Option<String>,
 }
 
 /// A mount of a container of Docker.

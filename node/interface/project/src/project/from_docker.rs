@@ -61,6 +61,18 @@ pub(super) async fn containers(
     Ok(found)
 }
 
+/// A note for a project whose containers send their output elsewhere, mostly by Docker's `daemon.json` and not by the file.
+fn lost_log_drivers(composed: &[DockerContainerView]) -> Option<String> {
+    let drivers = BTreeSet::from_iter(composed.iter().filter_map(|one| one.log_driver.as_deref()));
+    let drivers = Vec::from_iter(drivers).join(", ");
+    (!drivers.is_empty()).then(|| {
+        format!(
+            "Docker sends this project's output to {drivers}, and the mesh does not: have your log collector read the mesh's \
+             Docker API, or use `godwit logs`"
+        )
+    })
+}
+
 impl Plan<'_> {
     /// Finds the containers that this run stops in Docker, or refuses a run that they would obstruct.
     pub(super) async fn find_docker_project(
@@ -76,6 +88,11 @@ impl Plan<'_> {
         if self.tenant.is_some() && flags.from_docker {
             let remedy = BY_HAND.to_owned();
             return Err(refusal("a tenant cannot take a project over from Docker".to_owned(), remedy));
+        }
+        if let Some(note) = lost_log_drivers(&self.composed)
+            && containers_of(api, name, None).await?.is_empty()
+        {
+            eprintln!("note: {note}");
         }
         let running = Vec::from_iter(self.composed.iter().filter(|one| one.serves()).cloned());
         if running.is_empty() {
@@ -403,5 +420,14 @@ services:
         });
         let waves = waves(&ProjectArgs::submitted(file).load(&[]).unwrap(), &running);
         assert_eq!(Vec::from_iter(waves.iter().map(|wave| wave.join(" "))), ["orphan", "web", "api", "cache db"]);
+    }
+
+    #[test]
+    fn a_log_driver_that_the_mesh_does_not_use_is_named_once() {
+        let with =
+            |driver: Option<&str>| DockerContainerView { log_driver: driver.map(Into::into), ..Default::default() };
+        assert_eq!(lost_log_drivers(&[with(None)]), None);
+        let note = lost_log_drivers(&[Some("loki"), None, Some("journald"), Some("loki")].map(with)).unwrap();
+        assert!(note.contains("to journald, loki, and"), "{note}");
     }
 }

@@ -8,7 +8,8 @@ use godwit_os::deadline::scaled;
 
 use super::host::{MEMORY_CONTROLLER, disk};
 use super::{Check, DEADLINE, PRUNE};
-use crate::engine::docker::{RUNTIME, Store};
+use crate::engine::docker::daemon_config::Running;
+use crate::engine::docker::{RUNTIME, Store, Unfit, foreign_log_driver};
 
 const CHANGE_DRIVER: &str = "set \"storage-driver\": \"overlay2\" and \"features\": {\"containerd-snapshotter\": false} in \
     /etc/docker/daemon.json. Docker then hides its present images and containers, so first save the images that no registry has, \
@@ -23,17 +24,25 @@ pub(super) async fn checks(socket: &Path) -> Vec<Check> {
     let info = match ask(socket).await {
         Ok(answer) => answer,
         Err(error) => {
+            if let Some(unfit) = Unfit::installed(Path::new("/")) {
+                let found = format!("{}: {error}; this host has {unfit}", socket.display());
+                return vec![Check::new("engine", false, found, unfit.remedy())];
+            }
             let remedy =
                 "install and start Docker Engine (systemctl start docker), or set its socket in the configuration";
             return vec![Check::new("engine", false, format!("{}: {error}", socket.display()), remedy)];
         }
     };
+    if let Some(unfit) = Unfit::of(&info) {
+        // The other checks' remedies would mislead.
+        return vec![Check::new("engine", false, unfit.to_string(), unfit.remedy()).needed_to_move()];
+    }
     let store = Store::of(&info);
     let (overlay, whose) = match store {
         Store::Engine => ("overlay2", ""),
         Store::Containerd => ("overlayfs", "containerd's "),
     };
-    let (restarts, more) = (restarts(&info), [images(store, &info), selinux(&info)]);
+    let (restarts, more) = (restarts(&info), [images(store, &info), selinux(&info), log_driver(&info)]);
     let store_root = store.root(&info);
     let driver = info.driver.unwrap_or_default();
     let root = info.docker_root_dir.unwrap_or_default();
@@ -84,6 +93,14 @@ fn selinux(engine: &SystemInfo) -> Option<Check> {
     })
 }
 
+fn log_driver(engine: &SystemInfo) -> Option<Check> {
+    foreign_log_driver(engine.logging_driver.clone()).map(|driver| {
+        let found = format!("the mesh's containers do not use Docker's driver {driver}");
+        let remedy = "have your log collector read the mesh's Docker API, or use `godwit logs`";
+        Check::advice("engine: log driver", false, found, remedy)
+    })
+}
+
 /// What becomes of containers when the engine is restarted or upgraded.
 fn restarts(engine: &SystemInfo) -> Check {
     let (found, remedy) = match (engine.live_restore_enabled, is_in_swarm(engine)) {
@@ -100,9 +117,22 @@ fn restarts(engine: &SystemInfo) -> Check {
     Check::advice("engine: restarts", false, found, remedy)
 }
 
-/// Whether the engine ends its containers with itself, and could be told not to.
-pub async fn lacks_live_restore(socket: &Path) -> bool {
-    ask(socket).await.is_ok_and(|engine| engine.live_restore_enabled != Some(true) && !is_in_swarm(&engine))
+/// What a change of the engine's configuration has to know of the engine.
+pub async fn running_docker(socket: &Path) -> Running {
+    match ask(socket).await {
+        Ok(engine) => running(&engine),
+        Err(_) => Running { unfit: Unfit::installed(Path::new("/")), ..Running::default() },
+    }
+}
+
+fn running(engine: &SystemInfo) -> Running {
+    let version = engine.server_version.as_deref().unwrap_or_default();
+    Running {
+        unfit: Unfit::of(engine),
+        lacks_live_restore: engine.live_restore_enabled != Some(true) && !is_in_swarm(engine),
+        knows_runtime: engine.runtimes.as_ref().is_some_and(|runtimes| runtimes.contains_key(RUNTIME)),
+        reload_loses_addresses: ["29.0.", "29.1.", "29.2."].into_iter().any(|start| version.starts_with(start)),
+    }
 }
 
 /// An engine in a swarm does not start with `live-restore`.
@@ -147,6 +177,25 @@ mod tests {
         assert_eq!(remedy(true, LocalNodeState::INACTIVE), "");
         assert!(remedy(false, LocalNodeState::INACTIVE).contains("live-restore"));
         assert!(remedy(false, LocalNodeState::ACTIVE).contains("godwit drain"));
+    }
+
+    #[test]
+    fn a_log_driver_that_sends_the_output_elsewhere_gets_a_warning() {
+        let engine = |driver: &str| SystemInfo { logging_driver: Some(driver.into()), ..SystemInfo::default() };
+        assert!(log_driver(&engine("journald")).is_some_and(|check| check.ok && check.found.contains("journald")));
+        assert!(["json-file", "local", "none"].into_iter().all(|driver| log_driver(&engine(driver)).is_none()));
+    }
+
+    #[test]
+    fn only_docker_29_0_to_29_2_loses_addresses_in_a_reload() {
+        let loses = |version: &str| {
+            running(&SystemInfo { server_version: Some(version.into()), ..SystemInfo::default() })
+                .reload_loses_addresses
+        };
+        assert_eq!(
+            ["28.5.2", "29.0.0", "29.2.1+dfsg1", "29.3.0", "29.10.0"].map(loses),
+            [false, true, true, false, false]
+        );
     }
 
     #[test]

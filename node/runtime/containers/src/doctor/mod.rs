@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-pub use self::docker::lacks_live_restore;
+pub use self::docker::running_docker;
 use super::config::EngineKind;
 
 /// One thing that was looked at.

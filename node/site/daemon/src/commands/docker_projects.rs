@@ -38,6 +38,8 @@ impl Commands {
                 true => project.layer_files(&name).await.map_err(|error| ApiProblem::failed(&error))?,
                 false => Vec::new(),
             };
+            // Only a note depends on it.
+            let log_driver = project.log_driver(&name).await.unwrap_or_default();
             let mounts = mounts.into_iter().map(|ComposedMount { path, volume, source }| DockerMountView {
                 path,
                 volume,
@@ -54,6 +56,7 @@ impl Commands {
                 one_off,
                 mounts,
                 files,
+                log_driver,
             });
         }
         Ok(views)

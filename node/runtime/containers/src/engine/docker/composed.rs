@@ -115,6 +115,12 @@ impl ComposedMount {
     }
 }
 
+/// The log driver, if it sends a container's output to another place than Docker's own files. The mesh's containers use none such.
+#[must_use]
+pub fn foreign_log_driver(driver: Option<String>) -> Option<String> {
+    driver.filter(|driver| !matches!(driver.as_str(), "" | "json-file" | "local" | "none"))
+}
+
 fn is_scratch(path: &Path) -> bool {
     SCRATCH.iter().any(|directory| path.starts_with(directory))
         || path.iter().any(|part| part == "__pycache__" || part == ".cache")
@@ -124,6 +130,12 @@ fn is_scratch(path: &Path) -> bool {
 impl ComposedProject<'_> {
     pub async fn containers(&self) -> Result<Vec<ComposedContainer>, ErrorKind> {
         self.list(&connect(self.0, QUICK).await?).await
+    }
+
+    /// A container's [foreign log driver](foreign_log_driver).
+    pub async fn log_driver(&self, name: &str) -> Result<Option<String>, ErrorKind> {
+        let found = connect(self.0, QUICK).await?.inspect_container(name, None::<InspectContainerOptions>).await?;
+        Ok(foreign_log_driver(found.host_config.and_then(|host| host.log_config?.typ)))
     }
 
     /// The first few files with content that a container has written outside its mounts and its scratch directories. One that

@@ -136,14 +136,17 @@ impl DockerRuntime {
         Ok(())
     }
 
-    /// Whether the engine was told of our OCI runtime.
-    pub(super) async fn knows_runtime(&self) -> Result<bool, ErrorKind> {
+    /// Why the engine cannot create the mesh's containers: it is unfit, or was not told of our OCI runtime.
+    pub(super) async fn obstacle(&self) -> Result<Option<String>, ErrorKind> {
         if self.runtime_seen.lock().is_some_and(|at| at.elapsed() < RUNTIME_KNOWN) {
-            return Ok(true);
+            return Ok(None);
         }
-        let is_known = self.docker.info().await?.runtimes.is_some_and(|runtimes| runtimes.contains_key(RUNTIME));
-        *self.runtime_seen.lock() = is_known.then(Instant::now);
-        Ok(is_known)
+        let info = self.docker.info().await?;
+        let is_known = info.runtimes.as_ref().is_some_and(|runtimes| runtimes.contains_key(RUNTIME));
+        let unknown = "godwit's OCI runtime is not registered with the engine: godwit doctor --fix registers it";
+        let obstacle = super::Unfit::of(&info).map(|unfit| unfit.refusal()).or((!is_known).then(|| unknown.to_owned()));
+        *self.runtime_seen.lock() = obstacle.is_none().then(Instant::now);
+        Ok(obstacle)
     }
 }
 

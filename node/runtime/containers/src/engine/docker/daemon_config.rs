@@ -9,7 +9,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::{Value, json};
 
-use super::RUNTIME;
+use super::{RUNTIME, Unfit};
 use crate::ErrorKind;
 pub use crate::oci_runtime::INSTALL;
 pub use crate::oci_runtime::{PROGRAM, program};
@@ -23,6 +23,9 @@ const PID_FILES: [&str; 2] = ["/run/docker.pid", "/var/run/docker.pid"];
 /// The setting by which containers outlive the daemon.
 const LIVE_RESTORE: &str = "live-restore";
 
+/// The settings that hold addresses.
+const ADDRESSES: [&str; 3] = ["dns", "host-gateway-ip", "host-gateway-ips"];
+
 /// What was changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Registered {
@@ -32,33 +35,70 @@ pub enum Registered {
     Reloaded,
     /// No daemon runs that could read it now.
     AtRestart,
+    /// The daemon runs, and was not told: a reload would spoil its name servers until it restarts.
+    NeedsRestart,
+}
+
+/// What the running daemon has said of itself. The default stands for none.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Running {
+    pub unfit: Option<Unfit>,
+    /// Whether it ends its containers with itself, and could be told not to.
+    pub lacks_live_restore: bool,
+    pub knows_runtime: bool,
+    /// Whether a reload empties the addresses in its settings, as that of Docker 29.0 to 29.2 does.
+    pub reload_loses_addresses: bool,
+}
+
+impl Running {
+    /// Whether a reload would give new containers "invalid IP" as a name server or as `host-gateway`.
+    fn is_hurt_by_reload(self, settings: &Value) -> bool {
+        let arguments = || fs::read(format!("/proc/{}/cmdline", pid()?)).ok();
+        self.reload_loses_addresses && has_addresses(settings, &arguments().unwrap_or_default())
+    }
+}
+
+/// Whether the daemon has one of [`ADDRESSES`] in its file, or among its arguments, which NUL separates.
+fn has_addresses(settings: &Value, arguments: &[u8]) -> bool {
+    let arguments = String::from_utf8_lossy(arguments);
+    let is_flag = |key: &str| arguments.split(['\0', '=']).any(|argument| argument.strip_prefix("--") == Some(key));
+    ADDRESSES.into_iter().any(|key| settings.get(key).is_some() || is_flag(key))
 }
 
 /// Writes into Docker's configuration what moving containers takes, keeps all else that is there, and tells the daemon.
-/// With `live_restore` containers are to outlive the daemon, unless something else is said there.
+/// Containers are to outlive the daemon, unless something else is said there.
 ///
 /// # Errors
 /// [`ErrorKind::Io`]; [`ErrorKind::Unsupported`] if the file is not what Docker reads. It is unchanged then.
-pub fn register(daemon: &Path, program: &Path, live_restore: bool) -> Result<Registered, ErrorKind> {
+pub fn register(daemon: &Path, program: &Path, running: Running) -> Result<Registered, ErrorKind> {
     let before = read(daemon)?;
-    let after = with(&before, program, live_restore).ok_or_else(|| {
+    let after = with(&before, program, running.lacks_live_restore).ok_or_else(|| {
         ErrorKind::Unsupported(format!("{} is not a JSON object whose `runtimes` is an object", daemon.display()))
     })?;
+    let needs_restart = running.is_hurt_by_reload(&before);
     if after == before {
-        return Ok(Registered::Already);
+        return Ok(if needs_restart && !running.knows_runtime {
+            Registered::NeedsRestart
+        } else {
+            Registered::Already
+        });
     }
     write(daemon, &after).map_err(ErrorKind::io("write", daemon))?;
     if after.get(LIVE_RESTORE) != before.get(LIVE_RESTORE) {
         File::create(marker(daemon)).map_err(ErrorKind::io("create", &marker(daemon)))?;
     }
+    if needs_restart {
+        return Ok(Registered::NeedsRestart);
+    }
     Ok(if reload() { Registered::Reloaded } else { Registered::AtRestart })
 }
 
-/// Takes out of Docker's configuration what [`register`] put there, and tells the daemon. A file that is then empty is removed.
+/// Takes out of Docker's configuration what [`register`] put there, and tells the daemon if that does it no harm. A file that is then
+/// empty is removed.
 ///
 /// # Errors
 /// As [`register`].
-pub fn unregister(daemon: &Path) -> Result<(), ErrorKind> {
+pub fn unregister(daemon: &Path, running: Running) -> Result<(), ErrorKind> {
     let before = read(daemon)?;
     let after = without(&before, fs::remove_file(marker(daemon)).is_ok());
     if after == before {
@@ -66,7 +106,9 @@ pub fn unregister(daemon: &Path) -> Result<(), ErrorKind> {
     }
     let changed = if after == json!({}) { fs::remove_file(daemon) } else { write(daemon, &after) };
     changed.map_err(ErrorKind::io("write", daemon))?;
-    reload();
+    if !running.is_hurt_by_reload(&before) {
+        reload();
+    }
     Ok(())
 }
 
@@ -128,8 +170,11 @@ fn write(daemon: &Path, content: &Value) -> std::io::Result<()> {
 
 /// Whether there is a daemon, which reads its configuration again.
 fn reload() -> bool {
-    let pid = PID_FILES.iter().find_map(|file| fs::read_to_string(file).ok()?.trim().parse().ok());
-    pid.is_some_and(|pid| kill(Pid::from_raw(pid), Signal::SIGHUP).is_ok())
+    pid().is_some_and(|pid| kill(Pid::from_raw(pid), Signal::SIGHUP).is_ok())
+}
+
+fn pid() -> Option<i32> {
+    PID_FILES.iter().find_map(|file| fs::read_to_string(file).ok()?.trim().parse().ok())
 }
 
 #[cfg(test)]
@@ -166,9 +211,23 @@ mod tests {
         let daemon = directory.path().join("daemon.json");
         for text in ["{", "[]", r#"{"runtimes": 7}"#] {
             fs::write(&daemon, text).unwrap();
-            assert!(matches!(register(&daemon, Path::new(OURS), true), Err(ErrorKind::Unsupported(_))));
+            assert!(matches!(register(&daemon, Path::new(OURS), Running::default()), Err(ErrorKind::Unsupported(_))));
             assert_eq!(fs::read_to_string(&daemon).unwrap(), text);
         }
+    }
+
+    #[test]
+    fn a_docker_whose_reload_would_lose_its_name_servers_is_to_be_restarted_until_it_knows_the_runtime() {
+        let directory = tempfile::tempdir().unwrap();
+        let daemon = directory.path().join("daemon.json");
+        fs::write(&daemon, r#"{"dns": ["192.0.2.53"]}"#).unwrap();
+        let outcomes = [false, false, true].map(|knows_runtime| {
+            let running = Running { knows_runtime, reload_loses_addresses: true, ..Running::default() };
+            register(&daemon, Path::new(OURS), running).unwrap()
+        });
+        assert_eq!(outcomes, [Registered::NeedsRestart, Registered::NeedsRestart, Registered::Already]);
+        assert!(has_addresses(&json!({}), b"dockerd\0--dns=192.0.2.53\0"));
+        assert!(!has_addresses(&json!({ "dns-search": [] }), b"dockerd\0--dns-opt\0ndots:1\0"));
     }
 
     #[test]

@@ -34,6 +34,7 @@ mod store;
 mod stored_spec;
 #[cfg(test)]
 mod testing;
+mod unfit;
 mod update;
 mod usage;
 mod wait;
@@ -48,7 +49,7 @@ use std::time::Instant;
 use async_trait::async_trait;
 use bollard::query_parameters::{StartContainerOptions, StopContainerOptionsBuilder};
 use bollard::{API_DEFAULT_VERSION, Docker};
-pub use composed::{ComposedContainer, ComposedMount, ComposedProject, NamedVolume};
+pub use composed::{ComposedContainer, ComposedMount, ComposedProject, NamedVolume, foreign_log_driver};
 pub use create::RUNTIME;
 pub use exposure::Exposure;
 use futures::stream::BoxStream;
@@ -62,6 +63,7 @@ use parking_lot::Mutex;
 use shelter::Shelter;
 pub use shelter::image_copy_bytes;
 pub use store::Store;
+pub use unfit::Unfit;
 
 use super::{Container, Engine, Starting, UsageCounters};
 use crate::blocking::{TRANSFER, on_thread};
@@ -105,7 +107,8 @@ impl DockerRuntime {
     /// Finds the engine, and makes the mesh's network on this machine.
     ///
     /// # Errors
-    /// [`ErrorKind::Unreachable`] without an engine; [`ErrorKind::Network`] if the network cannot be made.
+    /// [`ErrorKind::Unreachable`] without an engine; [`ErrorKind::Network`] if the network cannot be made;
+    /// [`ErrorKind::Unsupported`] for an [`Unfit`] Docker, unless it has containers of the mesh, which stay managed.
     pub async fn connect(socket: PathBuf, config: Config) -> Result<Self, ErrorKind> {
         let unreachable = |error| ErrorKind::Unreachable(socket.clone(), error);
         let docker =
@@ -115,7 +118,7 @@ impl DockerRuntime {
                 .await
                 .map_err(unreachable)?;
         let info = docker.info().await?;
-        let store = Store::of(&info);
+        let (store, unfit) = (Store::of(&info), Unfit::of(&info));
         let store_root = store.root(&info);
         let root: PathBuf = info.docker_root_dir.unwrap_or_else(|| "/var/lib/docker".into()).into();
         let (listing, shelter) =
@@ -123,6 +126,11 @@ impl DockerRuntime {
         let (cgroups, runtime_seen, repairs, copies) = Default::default();
         let runtime =
             Self { docker, config, root, store, store_root, cgroups, listing, runtime_seen, shelter, repairs, copies };
+        if let Some(unfit) = unfit
+            && runtime.list(None, false).await?.is_empty()
+        {
+            return Err(ErrorKind::Unsupported(unfit.refusal()));
+        }
         if let Err(cause) = runtime.remove_old_network().await {
             tracing::warn!(%cause, "cannot remove the Docker network of an earlier release");
         }
@@ -316,11 +324,7 @@ impl Engine for DockerRuntime {
     }
 
     async fn can_enter(&self) -> Result<(), ErrorKind> {
-        if self.knows_runtime().await? {
-            return Ok(());
-        }
-        let why = "godwit's OCI runtime is not registered with the engine: godwit doctor --fix registers it";
-        Err(ErrorKind::Unsupported(why.into()))
+        self.obstacle().await?.map_or(Ok(()), |why| Err(ErrorKind::Unsupported(why)))
     }
 
     async fn can_reenter(&self, found: &Container) -> Result<(), ErrorKind> {

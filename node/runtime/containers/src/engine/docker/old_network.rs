@@ -54,7 +54,7 @@ impl DockerRuntime {
         let is_sheltered = self.shelter.find(id).is_some_and(|record| {
             self.has_files(&record) && !self.repairs.unsheltered.lock().contains_key(&record.key)
         });
-        if !is_sheltered || free_bytes(&self.root)? < ROOM || !self.knows_runtime().await? {
+        if !is_sheltered || free_bytes(&self.root)? < ROOM || self.obstacle().await?.is_some() {
             return Ok(false);
         }
         match self.docker.remove_container(id, None::<RemoveContainerOptions>).await.map_err(ErrorKind::from) {
