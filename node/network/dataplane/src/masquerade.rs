@@ -124,6 +124,24 @@ mod tests {
 
     /// As root: in network namespaces of its own.
     #[test]
+    fn a_flow_that_began_without_the_rules_is_translated_once_they_are_back() {
+        std::thread::spawn(|| {
+            let [sender, receiver] = site().map(|namespace| {
+                (inside(&namespace, || UdpSocket::bind("0.0.0.0:51820").unwrap()).join().unwrap(), namespace)
+            });
+            let seen = || seen_by(&receiver.0, &sender.0, 51_820).ip();
+            runtime().block_on(crate::nft::apply(&format!("delete table ip {SECTION}\n"))).unwrap();
+            assert_ne!(seen(), SITE);
+            runtime().block_on(Firewall::new(RANGE).open(SECTION, |_| ())).unwrap();
+            crate::outbound::end_untranslated(RANGE).unwrap();
+            assert_eq!(seen(), SITE);
+        })
+        .join()
+        .unwrap();
+    }
+
+    /// As root: in network namespaces of its own.
+    #[test]
     fn a_connection_to_the_outside_has_the_sites_address_and_segments_that_fit_the_uplink() {
         std::thread::spawn(|| {
             let [container, outside] = site();

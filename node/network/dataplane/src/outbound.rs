@@ -227,6 +227,19 @@ pub fn end(flows: &[Flow]) -> io::Result<()> {
     flows.iter().try_for_each(|flow| netlink::send(&kernel, flow.deletion(), 0))
 }
 
+/// Ends the unanswered UDP and ICMP flows that have left with a container's own address, because the rules were missing. A flow keeps
+/// that decision for as long as the container sends.
+pub(crate) fn end_untranslated(range: Range) -> io::Result<()> {
+    let is_outbound = |flow: &Flow| {
+        flow.needs_lease() && range.to_ipv4(flow.container.ip()).is_some() && flow.has_peer_outside(range)
+    };
+    let found = list(Filter::Attributes(NetfilterProtoFamily::Unspec, Vec::new()), |entry| {
+        let is_settled = entry.status.intersects(Status::SrcNat | Status::DstNat | Status::SeenReply);
+        entry.lease(entry.begun.filter(is_outbound)).filter(|_| !is_settled && entry.mark & MARK == 0)
+    })?;
+    end(&Vec::from_iter(found.iter().map(|lease| lease.flow)))
+}
+
 /// What `select` makes of the entries of open flows, the longest-lived first.
 fn list(filter: Filter, select: impl Fn(&Entry) -> Option<Lease>) -> io::Result<Vec<Lease>> {
     let mut found = Vec::new();

@@ -13,7 +13,7 @@ use tracing::{info, warn};
 use super::{Firewall, connect, policy};
 use crate::host_firewall::{self, firewalld};
 use crate::upkeep::Checked;
-use crate::{Error, lan};
+use crate::{Error, lan, outbound};
 
 /// The pause between two rounds. With the time for a repair it stays below the 10 s that the manual promises.
 const ROUND: Duration = Duration::from_secs(3);
@@ -40,6 +40,10 @@ impl Firewall {
             info!("another program has removed or changed nftables rules of the site, which installs them again");
             lan::restore_fences().await;
             self.end_untranslated_flows().await;
+            let range = self.range;
+            if let Ok(Err(error)) = tokio::task::spawn_blocking(move || outbound::end_untranslated(range)).await {
+                warn!(%error, "cannot delete conntrack entries: a container's UDP flows to the outside may get no answer");
+            }
         }
         self.shared.kernel.lock().await.refusal(|table| table.consequence.is_none())
     }
