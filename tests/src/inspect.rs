@@ -90,7 +90,7 @@ const NONE: &[(&str, &str)] = &[
         ! -path /run/godwit/members ! -path /run/godwit/networks ! -path /run/godwit/owed ! -path '/run/godwit/devices*' \
         ! -path /run/godwit/exec ! -path /run/godwit/fences ! -path /run/godwit/recovering ! -path '/run/godwit/needs*' \
         ! -path '/run/godwit/endpoints*' ! -path '/run/godwit/exposed*' ! -path '/run/godwit/baselines*' ! -path /run/godwit/boot ! -path /run/godwit/running \
-        ! -path /run/godwit/return-paths 2>/dev/null | head -n 5",
+        ! -path /run/godwit/return-paths ! -path /run/godwit/ports.json ! -path /run/godwit/relay.sock 2>/dev/null | head -n 5",
     ),
     (
         // Behind each way into the tunnel lies one, for when that is gone.
