@@ -34,6 +34,8 @@ pub fn open() -> Result<(), Error> {
     if !is_enabled() {
         return Ok(());
     }
+    // A new bridge inherits the host's default, and no container is a router.
+    sysctl::set(&format!("net/ipv6/conf/{BRIDGE}/accept_ra"), "0")?;
     sysctl::set(&format!("net/ipv6/conf/{BRIDGE}/proxy_ndp"), "1")?;
     sysctl::set(&format!("net/ipv6/neigh/{BRIDGE}/proxy_delay"), "0")
 }

@@ -36,8 +36,8 @@ pub async fn open(firewall: &Firewall) -> Result<(), Error> {
 async fn open_with(firewall: &Firewall, mac: [u8; 6]) -> Result<(), Error> {
     let range = firewall.range();
     netlink::session(None, async move |handle| set_up_bridge(&handle, range, mac).await).await?;
-    setup::configure_host(firewall).await?;
-    spawn_blocking(attach_all).await?.map_err(failed(format!("attach the containers to {BRIDGE}")))
+    spawn_blocking(attach_all).await?.map_err(failed(format!("attach the containers to {BRIDGE}")))?;
+    setup::configure_host(firewall).await
 }
 
 /// Creates the bridge again as soon as it is deleted, as by Docker with its network of an earlier release. Never returns.
