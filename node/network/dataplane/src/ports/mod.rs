@@ -36,6 +36,8 @@ pub struct PortTable {
     pub refused: BTreeSet<Ipv4Addr>,
     /// The ports that Docker binds for a container of 0.4.0, over IPv6 too. The relay leaves them alone.
     pub engine_bound: BTreeSet<(Protocol, u16)>,
+    /// Those of them whose clients on loopback stay with Docker's proxy. The rules for loopback would reset its open connections.
+    pub proxied: BTreeSet<(Protocol, u16)>,
 }
 
 /// One port of this site.
@@ -76,6 +78,7 @@ impl Default for PortTable {
             sites: BTreeSet::new(),
             refused: BTreeSet::new(),
             engine_bound: BTreeSet::new(),
+            proxied: BTreeSet::new(),
         }
     }
 }

@@ -45,7 +45,8 @@ impl PortTable {
         if places.is_empty() {
             return String::new();
         }
-        [translation(range, &places, listeners_first), self.sources(range), loopback(range, &places)].concat()
+        let on_loopback = places.keys().filter(|(_, protocol, port)| !self.proxied.contains(&(*protocol, *port)));
+        [translation(range, &places, listeners_first), self.sources(range), loopback(range, on_loopback)].concat()
     }
 
     /// The address under which containers see this site. A machine on its own may have none yet.
@@ -123,9 +124,9 @@ fn translation(range: Range, places: &BTreeMap<Place, Vec<&Server>>, listeners_f
 /// The rules for clients on loopback. A packet with such a source may not leave the host, so the gateway's address replaces it
 /// before conntrack, and is taken out of the replies afterwards. The alternative, `route_localnet`, would open the host's loopback
 /// to containers.
-fn loopback(range: Range, places: &BTreeMap<Place, Vec<&Server>>) -> String {
+fn loopback<'a>(range: Range, places: impl Iterator<Item = &'a Place>) -> String {
     let (mut at_one, mut at_all) = (BTreeSet::new(), Vec::new());
-    for &(at, protocol, port) in places.keys() {
+    for &(at, protocol, port) in places {
         match at.or((port == godwit_dns::PORT).then_some(Ipv4Addr::LOCALHOST)) {
             Some(at) => at_one.extend(at.is_loopback().then(|| format!("{at} . {protocol} . {port}"))),
             None => at_all.push(format!("{protocol} . {port}")),

@@ -3,7 +3,7 @@
 mod mesh;
 mod moves;
 
-use std::io::ErrorKind;
+use std::io::{ErrorKind, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::time::Duration;
 
@@ -146,8 +146,14 @@ fn the_forwards_of_the_last_release_are_read_and_its_tables_replaced() {
                 released::forwards().await,
                 [forward(8080, 80, Protocol::Tcp), forward(53, 5353, Protocol::Udp)]
             );
-            let table = PortTable { rows: rows(8080, &[]), ..PortTable::default() };
+            let proxy = TcpListener::bind("0.0.0.0:8080").unwrap();
+            let (mut client, (mut accepted, _)) =
+                (TcpStream::connect("127.0.0.1:8080").unwrap(), proxy.accept().unwrap());
+            let table =
+                PortTable { rows: rows(8080, &[]), proxied: [(Protocol::Tcp, 8080)].into(), ..PortTable::default() };
             Firewall::new(RANGE).set_ports(table).await.unwrap();
+            accepted.set_read_timeout(Some(PATIENCE)).and_then(|()| client.write_all(&[1])).unwrap();
+            accepted.read_exact(&mut [0]).expect("a connection to Docker's proxy goes on");
             let mut tables = nft::tables().await.unwrap();
             tables.retain(|table| table.starts_with("ip "));
             assert_eq!(tables, ["ip godwit-dns", "ip godwit-ports"]);

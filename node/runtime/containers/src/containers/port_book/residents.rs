@@ -205,7 +205,10 @@ impl Containers {
         has_changed: bool,
     ) -> Result<bool, ErrorKind> {
         let (residents, mut is_exiting) = (book.state.lock().residents.clone(), false);
-        for (container, Resident { address, is_stopped, is_engine_bound }) in residents {
+        for (container, Resident { address, is_stopped, is_engine_bound, .. }) in residents {
+            if self.sleepers.of(&container).is_some() {
+                book.state.lock().residents.entry(container).and_modify(|it| it.is_sleeper = true);
+            }
             if book.state.lock().starting.contains(&address) {
                 continue;
             }

@@ -21,6 +21,8 @@ pub(super) struct Resident {
     pub is_stopped: bool,
     /// Whether it is a container of an earlier release that is still on Docker's network, so that Docker binds its ports.
     pub is_engine_bound: bool,
+    /// Whether it sleeps, or may. The rules have then led its clients on loopback past Docker's proxy, which a sleep ends.
+    pub is_sleeper: bool,
 }
 
 pub(super) struct BookState {
@@ -68,7 +70,8 @@ impl BookState {
         self.claims.replace(|claim| claim.is(deploy.container, Reason::Here), claims);
         self.residents.remove(&deploy.container);
         if !deploy.ports.is_empty() {
-            let resident = Resident { address: deploy.address, is_stopped: false, is_engine_bound };
+            let is_sleeper = deploy.options.host.sleep_after_ms.is_some();
+            let resident = Resident { address: deploy.address, is_stopped: false, is_engine_bound, is_sleeper };
             self.residents.insert(deploy.container, resident);
         }
     }
@@ -172,12 +175,17 @@ impl BookState {
             resident.is_some_and(|it| it.is_engine_bound && (it.is_stopped || self.starting.contains(&it.address)))
         };
         let open = self.claims.in_force().filter(|it| it.leads() && self.sockets.has(it.key()) && !is_lent(it));
+        let is_proxied = |claim: &&Claim| {
+            let resident = self.residents.get(&claim.holder).filter(|_| claim.reason == Reason::Here);
+            resident.is_some_and(|it| it.is_engine_bound && !it.is_sleeper)
+        };
         Some(PortTable {
             site: self.claims.site?,
             sites: self.claims.sites.clone(),
             rows: open.map(|claim| self.claims.row(claim)).collect(),
             refused: self.residents.values().filter(|it| it.is_stopped).map(|it| it.address.0).collect(),
             engine_bound: self.sockets.engine_bound().collect(),
+            proxied: self.claims.in_force().filter(is_proxied).map(Claim::key).collect(),
         })
     }
 }

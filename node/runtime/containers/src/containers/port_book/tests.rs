@@ -340,6 +340,8 @@ fn the_ports_of_an_earlier_release_are_taken_over_without_a_gap_also_after_a_cra
         site.want(&[(20, 9000), (25, 9000)]).await;
         let rows = [(20, 9000), (24, 9002), (23, 9003)];
         assert_eq!(site.rows(), rows);
+        let proxied = || site.book.state.lock().table().unwrap().proxied;
+        assert_eq!(proxied(), [(Protocol::Tcp, 9003)].into());
         assert!(site.refusal(deploy(26, &[9001])).await.contains("moved away"));
         assert!(files.iter().all(|(name, _)| !state.join(name).exists()));
 
@@ -347,6 +349,7 @@ fn the_ports_of_an_earlier_release_are_taken_over_without_a_gap_also_after_a_cra
         site.containers.unbook_ports(id(21)).await.unwrap();
         site.containers.unbook_ports(id(22)).await.unwrap();
         site.leave(23).await;
+        assert!(proxied().is_empty());
         assert_eq!(site.rows(), rows);
         drop(proxy);
         assert!(is_free(9003));
