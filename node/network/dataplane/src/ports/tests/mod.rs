@@ -11,7 +11,7 @@ use godwit_protocol::{Address, ContainerId};
 use mesh::{Mesh, Place, SERVER, neighbour};
 
 use super::{Pool, PortTable, Row, Server, released};
-use crate::testing::{RANGE, become_site, runtime};
+use crate::testing::{RANGE, become_site, ip, runtime};
 use crate::{Firewall, Port, Protocol, nft};
 
 /// Only a failing test waits for this long.
@@ -138,6 +138,7 @@ fn the_forwards_of_the_last_release_are_read_and_its_tables_replaced() {
         table ip godwit-sleep-0123456789ab\ntable ip godwit-dns\n";
     let site = || {
         become_site();
+        ip("link set lo up");
         runtime().block_on(async {
             nft::apply(RELEASED).await.unwrap();
             let forward =
