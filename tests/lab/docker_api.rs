@@ -67,7 +67,8 @@ pub fn dockers_client_reads_the_mesh_from_a_container_that_moves(mesh: &Mesh) ->
     works()?;
     inside("docker version --format {{.Server.Platform.Name}}; docker info --format {{.Containers}}", "Godwit 3")?;
     inside("! timeout 2 docker logs --follow --tail 0 tools-app", "tick tick")?;
-    inside("docker logs --timestamps --since 1h tools-app", "Z first")?;
+    let logged = inside("docker logs --timestamps --since 1h tools-app", "Z first")?;
+    let first_at = logged.split('.').next().unwrap_or_default().trim();
     inside(r#"docker stats --no-stream --format "{{.Name}} {{.MemUsage}}" tools-app"#, "iB / ")?;
     inside("! docker restart tools-app", "use `godwit restart`")?;
     let inspected = inside("docker inspect --type container tools-app", &mesh.node(1).container("tools-app")?.address)?;
@@ -85,6 +86,8 @@ pub fn dockers_client_reads_the_mesh_from_a_container_that_moves(mesh: &Mesh) ->
     mesh.moves_and_settles("tools-app", "s2", "s1")?;
     works()?;
     inside("docker logs --timestamps --tail 1 tools-app", "Z tick")?;
+    let logged = inside("docker logs --timestamps tools-app", "Z first")?;
+    ensure!(logged.trim().starts_with(first_at), "the move has changed the times of the log: {logged}");
     mesh.node(2).stop()?;
     mesh.node(2).start()?;
     works()?;

@@ -49,7 +49,7 @@ pub struct Deploy {
     /// Number of GPUs that the container needs.
     #[serde(default)]
     pub gpu: u16,
-    /// Ports to publish at the site that runs the container. Its own address is reachable in the mesh without any.
+    /// Ports to publish at its first site, and wherever it runs. Its own address is reachable in the mesh without any.
     #[serde(default)]
     #[schema(value_type = Vec<Port>)]
     pub ports: List<Port, MAX_PORTS>,

@@ -1,11 +1,13 @@
 //! Keeps the log of a container that has left, so that its return carries only the lines that this site lacks.
 //!
-//! Both sites cut their logs into *runs* of lines, at places that depend on the text alone: an engine that replays a log gives the
-//! lines new times, and drops the oldest. The target lists the hashes of its runs, and the source sends a reference in place of each
-//! run that is listed. The line that ends a run is always sent, because an interrupted import continues after the source's own line.
+//! Both sites cut their logs into *runs* of lines, at places that depend on the text alone, because an engine drops the oldest lines.
+//! The target lists the hashes of its runs, and the source sends a reference in place of each run that is listed. The line that ends
+//! a run is always sent, because an interrupted import continues after the source's own line.
+//!
+//! A hash covers the lines' times to the second, since an import may change their last digits. Those of 0.4.0 match none of them.
 //!
 //! ```text
-//! list        1 if the hashes cover the times, else 0; their number (u32, little-endian); the hashes
+//! list        a byte that only 0.4.0 reads; the number of hashes (u32, little-endian); the hashes
 //! reference   a line of `=` and a hash in hexadecimal
 //! ```
 //!
@@ -17,7 +19,7 @@ use std::path::PathBuf;
 
 use data_encoding::HEXLOWER;
 
-use super::{Follower, Logged};
+use super::{Follower, Logged, TO_SECONDS};
 
 type Hash = [u8; 16];
 
@@ -39,9 +41,8 @@ const LEVEL: i32 = 1;
 struct Run {
     /// As the engine has written them, each with its newline.
     lines: Vec<u8>,
-    /// Their streams and texts.
+    /// Their streams, texts and times.
     texts: Vec<u8>,
-    times: Vec<u8>,
     weight: usize,
 }
 
@@ -62,14 +63,14 @@ impl Run {
         self.texts.push(logged.stderr.into());
         self.texts.extend_from_slice(&logged.bytes.len().to_le_bytes());
         self.texts.extend_from_slice(&logged.bytes);
-        self.times.extend_from_slice(time.as_bytes());
+        self.texts.extend(time.bytes().take(TO_SECONDS));
         self.weight += logged.bytes.len() + OVERHEAD;
         true
     }
 
-    fn hash(&self, with_times: bool) -> Hash {
+    fn hash(&self) -> Hash {
         let (mut hasher, mut hash) = (blake3::Hasher::new(), Hash::default());
-        hasher.update(&self.texts).update(if with_times { &self.times } else { &[] }).finalize_xof().fill(&mut hash);
+        hasher.update(&self.texts).finalize_xof().fill(&mut hash);
         hash
     }
 }
@@ -80,8 +81,7 @@ pub(crate) struct KnownLog(Vec<KnownRun>);
 
 #[derive(Debug)]
 struct KnownRun {
-    /// Without the times, and with them.
-    hashes: [Hash; 2],
+    hash: Hash,
     lines: Vec<u8>,
 }
 
@@ -99,7 +99,7 @@ impl KnownLog {
             lines.shrink_to_fit();
             let Some(left) = room.checked_sub(lines.len() as u64) else { break };
             room = left;
-            known.push(KnownRun { hashes: [run.hash(false), run.hash(true)], lines });
+            known.push(KnownRun { hash: run.hash(), lines });
         }
         Ok(Self(known))
     }
@@ -108,11 +108,11 @@ impl KnownLog {
         self.0.iter().map(|run| run.lines.len() as u64).sum()
     }
 
-    /// Sends the list. An engine that keeps the times of imported lines must not get those of other lines with the same text.
-    pub fn list(&self, with_times: bool, mut to: impl Write) -> io::Result<()> {
+    /// Sends the list.
+    pub fn list(&self, mut to: impl Write) -> io::Result<()> {
         let count = u32::try_from(self.0.len()).map_err(io::Error::other)?;
-        let mut list = [&[u8::from(with_times)][..], &count.to_le_bytes()].concat();
-        list.extend(self.0.iter().flat_map(|run| run.hashes[usize::from(with_times)]));
+        let mut list = [&[1][..], &count.to_le_bytes()].concat();
+        list.extend(self.0.iter().flat_map(|run| run.hash));
         to.write_all(&list)
     }
 
@@ -120,7 +120,7 @@ impl KnownLog {
     pub(super) fn resolve(&self, line: &[u8]) -> io::Result<Option<Vec<u8>>> {
         let Some(hash) = line.strip_prefix(b"=") else { return Ok(None) };
         let hash = HEXLOWER.decode(hash).unwrap_or_default();
-        let run = self.0.iter().find(|run| run.hashes.iter().any(|its| its[..] == hash[..]));
+        let run = self.0.iter().find(|run| run.hash[..] == hash[..]);
         let run = run.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "a reference to unknown log lines"))?;
         zstd::decode_all(&run.lines[..]).map(Some)
     }
@@ -130,7 +130,6 @@ impl KnownLog {
 #[derive(Default)]
 pub(crate) struct Abridger {
     listed: HashSet<Hash>,
-    with_times: bool,
     run: Run,
 }
 
@@ -139,11 +138,11 @@ impl Abridger {
     pub fn read(mut from: impl Read) -> io::Result<Self> {
         let mut header = [0; 5];
         from.read_exact(&mut header)?;
-        let [with_times, count @ ..] = header;
+        let [_, count @ ..] = header;
         let count = Some(u32::from_le_bytes(count) as usize).filter(|count| *count <= RUNS_MAX);
         let mut hashes = vec![Hash::default(); count.ok_or(io::ErrorKind::InvalidData)?];
         from.read_exact(hashes.as_flattened_mut())?;
-        Ok(Self { listed: hashes.into_iter().collect(), with_times: with_times == 1, run: Run::default() })
+        Ok(Self { listed: hashes.into_iter().collect(), run: Run::default() })
     }
 
     /// Writes a line, or holds it back until its run ends. Returns whether no line is held back.
@@ -152,7 +151,7 @@ impl Abridger {
             if self.run.push(line) {
                 return Ok(false);
             }
-            let hash = self.run.hash(self.with_times);
+            let hash = self.run.hash();
             if self.listed.contains(&hash) {
                 self.run = Run::default();
                 writeln!(to, "={}", HEXLOWER.encode(&hash))?;
@@ -173,20 +172,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_of_other_times_are_referred_to_only_if_the_target_gives_them_new_times() {
-        let (dir, line) = (tempfile::tempdir().unwrap(), |time: &str| format!("{time} stdout F alive"));
-        std::fs::write(dir.path().join("log"), (line("monday") + "\n").repeat(3_000)).unwrap();
+    fn lines_are_referred_to_only_if_their_times_agree_to_the_second() {
+        let (dir, line) =
+            (tempfile::tempdir().unwrap(), |time: &str| format!("2026-12-01T00:00:{time}Z stdout F alive"));
+        std::fs::write(dir.path().join("log"), (line("01.25") + "\n").repeat(3_000)).unwrap();
         let known = KnownLog::read(dir.path().join("log"), u64::MAX).unwrap();
-        for (time, with_times, is_referred) in
-            [("monday", true, true), ("friday", false, true), ("friday", true, false)]
-        {
+        for (time, is_referred) in [("01.25", true), ("01.2", true), ("02.25", false)] {
             let (mut list, mut sent) = (Vec::new(), Vec::new());
-            known.list(with_times, &mut list).unwrap();
+            known.list(&mut list).unwrap();
             let mut abridger = Abridger::read(&list[..]).unwrap();
             for _ in 0..3_000 {
                 abridger.write(line(time).as_bytes(), &mut sent).unwrap();
             }
-            assert_eq!(sent.contains(&b'='), is_referred, "{time}, {with_times}");
+            assert_eq!(sent.contains(&b'='), is_referred, "{time}");
         }
         known.resolve(b"=00").unwrap_err();
         assert!(Abridger::read(&[0, 255, 255, 255, 255][..]).is_err());

@@ -10,8 +10,8 @@ pub mod transfer;
 
 use std::collections::VecDeque;
 use std::fs::{self, File};
-use std::io::{self, BufRead, BufReader, ErrorKind};
-use std::os::unix::fs::MetadataExt;
+use std::io::{self, BufRead, BufReader, ErrorKind, Seek};
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
@@ -24,6 +24,9 @@ const CARRIED_MAX: u64 = 2 * rotation::FILE_MAX;
 
 /// The suffixes of a log's files, with both engines.
 const LOG_PARTS: [&str; 3] = ["", ".1", ".held"];
+
+/// The length of a time of RFC 3339 up to its seconds.
+const TO_SECONDS: usize = "2026-12-01T00:00:00".len();
 
 /// Gives a log's files further names, by hard links, if the log exists.
 pub(super) fn link_log(from: &Path, to: &Path) -> Result<(), crate::ErrorKind> {
@@ -126,13 +129,27 @@ pub struct Follower {
     path: PathBuf,
     /// The first is being read, the others came after it.
     files: VecDeque<BufReader<File>>,
+    /// Whether it opens them for [`Self::overwrite`].
+    is_writable: bool,
 }
 
 impl Follower {
     /// Of the log at `path`, which need not be there yet.
     #[must_use]
     pub fn new(path: PathBuf) -> Self {
-        Self { path, files: VecDeque::new() }
+        Self { path, files: VecDeque::new(), is_writable: false }
+    }
+
+    /// Of Docker's log at `path`, whose lines it can change.
+    pub(super) fn writable(path: PathBuf) -> Self {
+        Self { is_writable: true, ..Self::new(path) }
+    }
+
+    /// Replaces the last bytes of the line that [`Self::line`] has just returned.
+    pub(super) fn overwrite(&mut self, end: &[u8]) -> io::Result<()> {
+        let log = self.files.front_mut().ok_or(ErrorKind::NotFound)?;
+        let newline = log.stream_position()? - 1;
+        log.get_ref().write_all_at(end, newline - end.len() as u64)
     }
 
     /// Where the engine writes.
@@ -193,7 +210,7 @@ impl Follower {
         let mut kept: Vec<(fs::Metadata, File)> = Vec::new();
         // In this order one that gets its next name meanwhile is seen twice, not missed.
         for path in [self.path.clone(), held(&self.path), older(&self.path)] {
-            let file = match File::open(path) {
+            let file = match File::options().read(true).write(self.is_writable).open(path) {
                 Err(error) if error.kind() == ErrorKind::NotFound => continue,
                 file => file?,
             };
@@ -203,10 +220,13 @@ impl Follower {
         }
         let last = self.files.back().map(|last| last.get_ref().metadata()).transpose()?;
         let known = last.and_then(|last| {
-            // A file that was replaced before it was linked is gone, and earlier ones remain.
+            // A file that conmon has replaced before it was linked is gone, and earlier ones remain. Docker deletes its oldest
+            // file, and overwriting a line changes the time of that.
             let earlier =
                 || kept.split_last()?.1.iter().rposition(|(one, _)| one.modified().ok() < last.modified().ok());
-            kept.iter().rposition(|(one, _)| one.ino() == last.ino()).or_else(earlier)
+            kept.iter()
+                .rposition(|(one, _)| one.ino() == last.ino())
+                .or_else(|| earlier().filter(|_| !self.is_writable))
         });
         Ok(kept.into_iter().skip(known.map_or(0, |at| at + 1)).map(|(_, file)| BufReader::new(file)).collect())
     }

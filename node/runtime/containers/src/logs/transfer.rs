@@ -253,7 +253,7 @@ impl Replay {
 
     /// Tells the source which lines this site has from an earlier stay.
     pub(crate) fn offer(&mut self, known: Arc<KnownLog>, source: &UnixStream) -> io::Result<()> {
-        self.known.insert(known).list(self.output.keeps_times(), source)
+        self.known.insert(known).list(source)
     }
 
     /// How many bytes have come while the container ran.
@@ -467,6 +467,10 @@ mod tests {
     /// The log of the target's engine.
     const ENGINE: &str = "engine";
 
+    /// The time of the source's lines, and the one that the target's engine gives them.
+    const THEN: &str = "2026-12-01T00:00:00.123456789Z";
+    const NOW: &str = "2026-12-02T00:00:00.987654321Z";
+
     /// Two ends of one container's log.
     struct Sites {
         directory: tempfile::TempDir,
@@ -490,7 +494,7 @@ mod tests {
         fn write(&mut self, numbers: std::ops::Range<u32>) {
             let line = |number: u32| {
                 let stream = if number.is_multiple_of(10) { "stderr" } else { "stdout" };
-                let line = serde_json::json!({"log": format!("{number}\n"), "stream": stream, "time": "t"});
+                let line = serde_json::json!({"log": format!("{number}\n"), "stream": stream, "time": THEN});
                 format!("{line}\n")
             };
             self.source.write_all(numbers.map(line).collect::<String>().as_bytes()).unwrap();
@@ -514,7 +518,7 @@ mod tests {
                             continue;
                         }
                         writeln!(progress, "{line}").unwrap();
-                        let line = serde_json::json!({"log": line + "\n", "stream": stream, "time": "t"});
+                        let line = serde_json::json!({"log": line + "\n", "stream": stream, "time": NOW});
                         log.write_all(format!("{line}\n").as_bytes()).unwrap();
                     }
                 });
@@ -586,11 +590,11 @@ mod tests {
 
     #[test]
     fn a_return_carries_only_the_lines_that_the_target_lacks() {
-        // The target has the same lines with other times, and older ones that the source's engine has dropped.
+        // The target has the same lines with other fractions of their seconds, and older ones that the source's engine has dropped.
         let mut earlier = Sites::new();
         earlier.write(100_000..103_000);
         earlier.write(0..50_000);
-        let retimed = fs::read_to_string(earlier.path("log")).unwrap().replace(r#""t""#, r#""earlier""#);
+        let retimed = fs::read_to_string(earlier.path("log")).unwrap().replace("789Z", "Z");
         fs::write(earlier.path("log"), retimed).unwrap();
         let known = Arc::new(KnownLog::read(earlier.path("log"), u64::MAX).unwrap());
         assert!((1..=10_000).contains(&KnownLog::read(earlier.path("log"), 10_000).unwrap().bytes()));
@@ -615,7 +619,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_keep_their_places_among_the_other_lines() {
+    fn lines_keep_their_times_and_errors_their_places_among_the_other_lines() {
         let mut sites = Sites::new();
         sites.write(0..100);
         let (ours, theirs) = UnixStream::pair().unwrap();
