@@ -25,8 +25,7 @@ pub async fn configure_host(firewall: &Firewall) -> Result<(), Error> {
         sysctl::set(&format!("net/ipv4/conf/{interface}/rp_filter"), "0")?;
     }
     route_bridged_frames(firewall).await?;
-    firewall.status(access::SECTION).await?;
-    firewall.status(super::masquerade::SECTION).await?;
+    firewall.require(&[access::SECTION, super::masquerade::SECTION]).await?;
     ipv6::open()?;
     sysctl::set(&format!("net/ipv4/conf/{BRIDGE}/proxy_arp"), "1")?;
     sysctl::set(&format!("net/ipv4/neigh/{BRIDGE}/proxy_delay"), "0")?;

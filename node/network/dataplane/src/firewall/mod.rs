@@ -115,6 +115,12 @@ impl Firewall {
         self.shared.kernel.lock().await.refusal(|table| table::is_of(&table.name, section))
     }
 
+    /// Fails if the kernel has refused a table of these names that is not optional.
+    pub(crate) async fn require(&self, sections: &[&str]) -> Result<(), Error> {
+        let is_asked = |table: &Table| sections.iter().any(|section| table::is_of(&table.name, section));
+        self.shared.kernel.lock().await.refusal(|table| table.consequence.is_none() && is_asked(table))
+    }
+
     /// Changes the wanted state, and leaves the kernel as it is.
     pub(crate) fn note(&self, change: impl FnOnce(&mut Wanted)) {
         change(&mut self.shared.wanted.lock());

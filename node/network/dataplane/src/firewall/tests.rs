@@ -1,7 +1,8 @@
 //! Tests of the rules as a whole. They need root, and run in network namespaces of their own.
 
+use std::io::Write;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 use godwit_protocol::Address;
 use tokio::runtime::Runtime;
@@ -265,6 +266,24 @@ fn a_change_keeps_dynamic_sets_and_a_refused_table_fails_only_its_own_section() 
         set(Table::new("ip godwit-test", "nonsense").or(with_port(1003))).unwrap();
         runtime.block_on(firewall.restore_all_tables()).unwrap();
     });
+}
+
+#[test]
+fn a_site_starts_without_masquerading_of_ipv6_but_not_without_that_of_ipv4() {
+    for (family, starts) in [("ip6", true), ("ip", false)] {
+        at_site(Access::default(), move |runtime, _| {
+            // The kernel refuses every change of a table that another program owns.
+            let table = format!("table {family} {}", crate::masquerade::SECTION);
+            sh(&format!("nft delete {table}"));
+            let mut owner = Command::new("nft").arg("--interactive").stdin(Stdio::piped()).spawn().unwrap();
+            writeln!(owner.stdin.as_mut().unwrap(), "add {table} {{ flags owner; }}").unwrap();
+            sh(&format!("timeout 60 sh -c 'until nft list {table}; do sleep 0.05; done'"));
+            let configured = runtime.block_on(setup::configure_host(&Firewall::new(RANGE)));
+            // This closes its input.
+            owner.wait().unwrap();
+            assert_eq!(configured.is_ok(), starts, "{configured:?}");
+        });
+    }
 }
 
 /// Imitations of other programs: their marks, policy rules and kernel settings, beside an uplink `c0` with a strict reverse path
