@@ -4,7 +4,7 @@
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use godwit_tests::genesis::Settings;
@@ -20,6 +20,9 @@ const CLIENT: [u8; 4] = [10, 99, 0, 254];
 
 /// A word of each of the workload's answers.
 const WORD: &[u8] = b"\"instance\"";
+
+/// The time within which the manual promises that the rules return.
+const HEALING: Duration = Duration::from_secs(10);
 
 const MISSING: &str = "a firewall rule or route of Godwit's is missing";
 
@@ -89,19 +92,24 @@ fn is_closed(mesh: &Mesh, address: &str) -> Result<()> {
     Ok(())
 }
 
-/// Runs a command at all sites, and waits until they have their tables and rules again.
+/// Runs a command at each site in turn. Its port must answer again in time, and it must get all of its tables and rules back.
 fn heals(mesh: &Mesh, flush: &str) -> Result<()> {
     let list = "{ nft list tables | grep godwit; iptables -S INPUT | grep godwit0; ip rule; } | sort";
     for node in &mesh.nodes {
-        let before = node.site().shell(list)?;
+        let (before, workload) = (node.site().shell(list)?, Workload::published_at(node.site())?);
         node.site().shell(flush)?;
+        let flushed = Instant::now();
+        mesh.until("its port answers", LONG, |_| workload.answers_within(Duration::from_secs(1)))?;
+        let took = flushed.elapsed();
+        ensure!(took <= HEALING, "the port of {} answers {took:?} after `{flush}`", node.name);
         mesh.until(&format!("{} has its rules after `{flush}`", node.name), LONG, |_| {
             let after = node.site().shell(list)?;
             ensure!(after == before, "it had:\n{before}\nIt has:\n{after}");
             Ok(())
         })?;
+        answers_everywhere(mesh)?;
     }
-    answers_everywhere(mesh)
+    Ok(())
 }
 
 /// Counts the frames on the lab's network that have [`WORD`] while `act` runs: those from or to the client, and all others.
