@@ -17,7 +17,7 @@
 #     install    cargo install from a git URL, then a move in the lab
 #     package    the .debs and the tarballs, and their demo; package-arm64 cross-builds them
 #     vm-GUEST   the package on stock guests under QEMU: vm-debian13, vm-debian12, vm-sid, vm-unlike, vm-reboot, vm-release, vm-upgrade,
-#                vm-arm64-16k, vm-kubernetes
+#                vm-firewalld, vm-arm64-16k, vm-kubernetes
 #     vm-criu    CRIU alone, between guests with unlike processors
 #     vm-baseline a move with a baseline to poorer CPUs under QEMU; it is last, since it fails on a host without CPUID faulting
 #
@@ -30,7 +30,7 @@ cd "$(dirname "$0")/.."
 . tests/progress.sh
 
 PARTS=(slow lab faults age kubernetes zdtm quotas install package vm-debian13 vm-debian12 vm-sid vm-unlike vm-reboot vm-release vm-upgrade vm-criu
-  vm-kubernetes package-arm64 vm-arm64-16k vm-baseline)
+  vm-firewalld vm-kubernetes package-arm64 vm-arm64-16k vm-baseline)
 LAB='(binary(/^lab/) or (binary(released) and test(/^lab::/)))'
 FAULTS='(package(godwit-tests) and test(/^(early|kill|faults)::/))'
 AGE='(package(godwit-tests) and test(/^age::/))'

@@ -4,6 +4,7 @@
 #   tests/vm.sh [--keep] [--kubernetes] [--cpu1 MODEL] [--cpu2 MODEL] [NAME...]     default: debian13 debian12
 #   tests/vm.sh reboot                          shutdowns by systemd, which drain the guests
 #   tests/vm.sh release upgrade                 the install script, on new machines and on sites of the last release
+#   tests/vm.sh firewalld                       a published port of a guest with firewalld
 #   tests/vm.sh watchdog                        only debian13's step in which systemd restarts a stopped daemon
 #   tests/vm.sh --criu [xsave|pauth|diag]...    small guests with only CRIU
 #   tests/vm.sh --quotas                        a small guest with the tests of project quotas
@@ -75,6 +76,7 @@ choose() {
     reboot) scenario=shutdowns_drain ;;
     release) installation=install_from_release scenario=join_and_move ;;
     upgrade) installation=install_last_release scenario=upgrade_by_apt ;;
+    firewalld) scenario=moves_behind_firewalld ;;
     watchdog) scenario=only_watchdog ;;
     kernels) scenario=redis_returns_to_the_older_kernel kernels[1]=bookworm ;;
     processors) scenario=redis_stays_off_a_cpu_with_more_registers cpus[1]=Haswell ;;
@@ -149,7 +151,7 @@ while (($#)); do
       shift
       ;;
     -h | --help)
-      sed -n '2,17s/^# \{0,1\}//p' "$0"
+      sed -n '2,18s/^# \{0,1\}//p' "$0"
       exit 0
       ;;
     *) names+=("$1") ;;

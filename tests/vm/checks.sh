@@ -151,6 +151,27 @@ redis_moves_there_and_back() {
   [[ $kernel != *16k ]] || expect "the page size" 16384 "$(on 1 'getconf PAGESIZE')"
 }
 
+# g1 has firewalld with only the sites' port open, and is the home of the port through which all clients connect.
+moves_behind_firewalld() {
+  say "installing firewalld in g1"
+  on 1 'DEBIAN_FRONTEND=noninteractive apt-get install -y -q --no-install-recommends ./debs/firewalld/*.deb' >"$logs/g1.firewalld" 2>&1 ||
+    die "installing firewalld: $(tail -n 5 "$logs/g1.firewalld")"
+  eventually "firewalld runs" on 1 'systemctl start firewalld; firewall-cmd --state'
+  on 1 'firewall-cmd -q --permanent --add-port=4101/{tcp,udp}; firewall-cmd -q --reload; systemctl restart docker'
+  found_mesh_with_redis_image
+  eventually "the site's policies are active" on 1 'nft list table inet firewalld | grep "jump.*godwit-forward"'
+  on 1 "godwit deploy --name redis --memory 128m --cpus 0.2 --publish 6379:6379 redis -- \
+    /usr/bin/redis-server --protected-mode no --save '' >/dev/null"
+  fill_redis 192.0.2.1
+  redis_moves_there_and_back
+  on 1 'firewall-cmd -q --reload'
+  redis_is_intact
+  local host
+  for host in 127.0.0.1 ::1; do
+    eventually "redis answers at $host" on 1 "exec 3<>/dev/tcp/$host/6379; echo PING >&3; timeout 20 head -n 1 <&3 | grep PONG"
+  done
+}
+
 # Each client is a process that keeps one TCP connection, and passes lines between it and two named pipes.
 requests=() replies=() client_ids=()
 connect_clients() {

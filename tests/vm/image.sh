@@ -38,6 +38,7 @@ make_image() {
     # shellcheck disable=SC2086 # a list of packages
     download "$root" needed $needs
     download "$root" conmon conmon
+    download "$root" firewalld firewalld
     download "$root" cni containernetworking-plugins
     pack_redis "$root"
   )
