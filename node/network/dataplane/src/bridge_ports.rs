@@ -1,6 +1,6 @@
 //! Identifies the container behind each port of the bridge, by the MAC address of the veth's other end.
 //!
-//! The engine derives that MAC address from the container's IP address. A container can forge both in its frames, but it lacks
+//! The site derives that MAC address from the container's IP address. A container can forge both in its frames, but it lacks
 //! `CAP_NET_ADMIN` to change its interface.
 
 use std::collections::{BTreeMap, BTreeSet};

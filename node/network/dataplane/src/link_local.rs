@@ -38,7 +38,7 @@ pub async fn settle(pid: u32, address: Address) -> Result<(), Error> {
 }
 
 /// The modified EUI-64 address (RFC 4291, appendix A).
-fn of(address: Address) -> Ipv6Addr {
+pub(crate) fn of(address: Address) -> Ipv6Addr {
     let mac = mac_bytes(address);
     [0xfe, 0x80, 0, 0, 0, 0, 0, 0, mac[0] ^ 2, mac[1], mac[2], 0xff, 0xfe, mac[3], mac[4], mac[5]].into()
 }

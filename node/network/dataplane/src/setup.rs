@@ -47,8 +47,8 @@ pub fn notrack_rules() -> String {
     format!("table inet {HELD} {{ {}; }}", untrack_held())
 }
 
-/// Switches on forwarding of IPv4 and IPv6. Docker with its nftables backend leaves that to the host, and without it neither
-/// creates the mesh's network nor restores it after a reboot.
+/// Switches on forwarding of IPv4 and IPv6. Docker with its nftables backend leaves that to the host, and without it does not
+/// restore the network of an earlier release after a reboot.
 pub fn enable_forwarding() -> Result<(), Error> {
     sysctl::set("net/ipv4/ip_forward", "1")?;
     ipv6::forward()

@@ -17,7 +17,7 @@ use tokio::task::spawn_blocking;
 use crate::bridge_ports::BridgePorts;
 use crate::interface::{mac_bytes, own_mac};
 use crate::netlink::{self, failed, index_of};
-use crate::{BRIDGE, Error, Firewall, Range, ipv6, resolver, setup};
+use crate::{BRIDGE, Error, Firewall, Range, ipv6, link_local, resolver, setup};
 
 /// Begins the name of each container's veth.
 const PREFIX: &str = "gw";
@@ -109,6 +109,9 @@ async fn set_up_bridge(handle: &Handle, range: Range, mac: [u8; 6]) -> Result<()
     netlink::set_address(handle, bridge, gateway.into(), range.prefix).await?;
     if ipv6::is_enabled() {
         netlink::set_address(handle, bridge, range.to_ipv6(gateway).into(), 64).await?;
+        // Neighbour discovery for a forwarded packet needs a link-local address. The kernel would add it only with the first container,
+        // and then keep it tentative for up to 2 s.
+        netlink::set_address(handle, bridge, link_local::of(Address(gateway)).into(), 64).await?;
     }
     Ok(())
 }
@@ -219,6 +222,18 @@ mod tests {
                 unplug(CONTAINER).await.unwrap();
             }
             assert_eq!(sh(&show_veth), None);
+        });
+    }
+
+    #[test]
+    fn an_empty_bridge_has_a_usable_link_local_address() {
+        at_site(async {
+            if ipv6::is_enabled() {
+                assert_shows(
+                    &format!("ip -6 address show {BRIDGE} scope link -tentative"),
+                    &["fe80::42:aff:fe32:1/64"],
+                );
+            }
         });
     }
 
