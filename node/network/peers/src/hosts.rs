@@ -1,4 +1,5 @@
-//! The transport layer that deals with the hosts in multiaddresses: it resolves names, and leaves out IPv6 addresses that are of no use.
+//! The transport layer that deals with the hosts in multiaddresses: it resolves names, leaves out IPv6 addresses that are of no use, and
+//! gives QUIC a head start over TCP.
 //!
 //! Each dial asks the system's resolver anew, so a name server that comes late or changes needs no restart.
 
@@ -7,6 +8,7 @@ use std::net::{IpAddr, Ipv6Addr, UdpSocket};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::select_ok;
@@ -15,12 +17,17 @@ use libp2p::multiaddr::Protocol;
 use libp2p::{Multiaddr, TransportError};
 use parking_lot::Mutex;
 use tokio::net::lookup_host;
+use tokio::time::sleep;
 
 use crate::addresses::ip_of;
 use crate::transport::Proved;
 
 /// The most addresses of one name and family that a dial tries, all at once.
 const ADDRESSES_MAX: usize = 4;
+
+/// The pause before a dial over TCP. The swarm dials all of a member's addresses at once, and keeps the first connection. On a LAN that
+/// may be TCP's, where containers' packets wait behind transfers. The pause covers only computing time: QUIC needs fewer round trips.
+const QUIC_HEAD_START: Duration = Duration::from_millis(100);
 
 type Dial = <Proved as Transport>::Dial;
 
@@ -39,7 +46,9 @@ impl Hosts {
             let route = UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)).and_then(|socket| socket.connect((ip, 9)));
             route.map_err(TransportError::Other)?;
         }
-        self.0.lock().dial(address, options)
+        let is_tcp = matches!(address.iter().nth(1), Some(Protocol::Tcp(_)));
+        let dial = self.0.lock().dial(address, options)?;
+        Ok(if is_tcp { sleep(QUIC_HEAD_START).then(|()| dial).boxed() } else { dial })
     }
 
     /// Dials the addresses of a name, with `families` telling whether its IPv4 and its IPv6 addresses count.
@@ -113,11 +122,28 @@ impl Transport for Hosts {
 
 #[cfg(test)]
 mod tests {
-    use libp2p::multiaddr::Protocol;
+    use libp2p::core::transport::PortUse;
 
+    use super::*;
     use crate::client::Dialled;
+    use crate::identity::{keypair, peer_of};
     use crate::testing::{MESH, QUIC, Site, TCP, key, pair, site, soon};
-    use crate::{MemberInfo, MemberSet};
+    use crate::{MemberInfo, MemberSet, quic, transport};
+
+    #[tokio::test]
+    async fn quic_connects_before_tcp_on_a_short_path() {
+        let sites = [Site::start(1, MESH, TCP).await, Site::start(2, MESH, QUIC).await];
+        let mut hosts = transport::direct(&keypair(&key(3)), &quic::Connections::default()).unwrap();
+        let options = DialOpts { role: libp2p::core::Endpoint::Dialer, port_use: PortUse::Reuse };
+        let mut over_quic = 0;
+        for _ in 0..5 {
+            let dials = sites.each_ref().map(|site| hosts.dial(site.address.clone(), options).unwrap());
+            let ((peer, _), _) = soon(select_ok(dials)).await.unwrap();
+            over_quic += usize::from(peer == peer_of(&site(2)).unwrap());
+        }
+        // A busy machine may stop this process for the whole head start.
+        assert!(over_quic >= 3, "{over_quic}");
+    }
 
     #[tokio::test]
     async fn sites_connect_over_ipv6() {

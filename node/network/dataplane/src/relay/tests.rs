@@ -180,7 +180,9 @@ fn a_container_without_ipv6_is_reached() {
 #[test]
 fn half_closes_and_resets_pass_in_both_directions() {
     scene(|scene| {
-        assert_is_reset(&TcpStream::connect(LOOPBACK).unwrap());
+        // Without a server, the reset may come before `connect` returns.
+        let unserved = TcpStream::connect(LOOPBACK).and_then(|mut client| client.read(&mut [0]));
+        assert_eq!(unserved.map_err(|error| error.kind()), Err(ErrorKind::ConnectionReset));
         let listener = scene.listen("4");
         for first in 0..2 {
             let ends = scene.connect(OUTSIDE, &listener);
