@@ -64,6 +64,7 @@ impl Endpoint {
         S: Fn(SiteId, IncomingPackets) -> F + Clone + Send + 'static,
         F: Future<Output = ()> + Send + 'static,
     {
+        // The newer version comes first, so a sender that gets the older one finds that too.
         for (protocol, has_lanes) in [(WHOLE, true), (Protocol::Packet.into(), false)] {
             let (serve, links, refusals) = (serve.clone(), Arc::clone(&self.0.links), self.refusals());
             self.serve_version(protocol, move |site, stream| {

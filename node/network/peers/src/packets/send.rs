@@ -61,11 +61,16 @@ impl PacketLink {
     /// Returns when one of the streams ends, or does not open.
     async fn open_and_send(&self, opener: &Opener) -> io::Result<()> {
         opener.note_use();
-        let express = match opener.open(WHOLE).await {
-            Ok(stream) => stream,
-            Err(OpenError::Unsupported { .. }) => return self.send_plain(opener).await,
-            Err(error) => return Err(io::Error::other(error)),
-        };
+        let mut express = opener.open(WHOLE).await;
+        if matches!(express, Err(OpenError::Unsupported { .. })) {
+            let plain = opener.open(Protocol::Packet.into()).await.map_err(io::Error::other)?;
+            // A starting site may have begun to serve both versions since its refusal.
+            express = opener.open(WHOLE).await;
+            if matches!(express, Err(OpenError::Unsupported { .. })) {
+                return self.send_plain(plain, opener).await;
+            }
+        }
+        let express = express.map_err(io::Error::other)?;
         let bulk = async {
             let stream = opener.open(WHOLE).await.map_err(io::Error::other)?;
             self.send_lane(Lane::Bulk, stream, opener).await
@@ -114,8 +119,7 @@ impl PacketLink {
     }
 
     /// Sends to a site of 0.4.0.
-    async fn send_plain(&self, opener: &Opener) -> io::Result<()> {
-        let stream = opener.open(Protocol::Packet.into()).await.map_err(io::Error::other)?;
+    async fn send_plain(&self, stream: PeerStream, opener: &Opener) -> io::Result<()> {
         let (mut read, write) = tokio::io::split(stream);
         tokio::select! {
             biased;

@@ -103,7 +103,26 @@ async fn a_packet_waits_for_a_site_that_is_still_starting() {
     a.net.send_packet(site(2), tcp(1, b"early")).unwrap();
     tokio::time::sleep(std::time::Duration::from_millis(50)).await;
     let mut packets = serve(&b, open_gate());
-    assert_eq!(soon(packets.recv()).await.unwrap().segments(), tcp(1, b"early").segments());
+    assert_eq!(soon(packets.recv()).await, Some(tcp(1, b"early")));
+}
+
+#[tokio::test]
+async fn a_site_that_starts_to_serve_just_after_a_refusal_is_not_taken_for_the_last_release() {
+    let ((a, b), (opened, mut streams)) = (pair(QUIC).await, mpsc::unbounded_channel());
+    let starting = b.net.clone();
+    b.net.serve(Protocol::Packet, move |_, mut plain| {
+        let opened = opened.clone();
+        starting.serve_version(WHOLE, move |_, whole| {
+            drop(opened.send(whole));
+            async {}
+        });
+        async move {
+            greet(&mut plain).await.unwrap();
+            std::future::pending::<()>().await;
+        }
+    });
+    a.net.send_packet(site(2), tcp(1, b"early")).unwrap();
+    assert!(soon(streams.recv()).await.is_some());
 }
 
 #[tokio::test]
