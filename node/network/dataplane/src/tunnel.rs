@@ -246,8 +246,10 @@ mod tests {
                 assert_eq!(hear(&client).expect("of a connection that there is").0, b'!');
                 bystander.set_read_timeout(Some(Duration::from_millis(100))).expect("set");
                 assert!(hear(&bystander).is_err(), "nobody has asked for this");
-                // But for what this site itself lets go.
+                // A reply whose flow came through the tunnel may leave directly, and is not masqueraded.
                 let to = Ipv4Addr::new(198, 51, 100, 2);
+                near.arrive([datagram(to, CONTAINER.0, 7777)]).await;
+                while hear(&container).expect("carried").1.ip() != to {}
                 Tunnel::pass_by(&datagram(CONTAINER.0, to, 7777), to.into()).expect("sent");
                 assert_eq!(hear(&bystander).expect("it goes straight there"), (b'!', (CONTAINER.0, 7777).into()));
             });
