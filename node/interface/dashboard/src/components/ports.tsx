@@ -44,6 +44,11 @@ export function Ports({ view }: { view: Schemas["ContainerView"] }) {
         </Fragment>
       ))}
       {port.addresses?.length ? `, only on ${port.addresses.join(", ")}` : null}
+      {port.home && port.home !== view.owner_name && (
+        <>
+          ; its home is <bdi>{port.home}</bdi>
+        </>
+      )}
       {port.refused?.map(({ site, reason }) => (
         <div key={site} className="warn">
           Not at <bdi>{site}</bdi>: {reason}
