@@ -18,11 +18,12 @@ const CHANGED_FLAG_DEFAULTS: [&str; 4] = [
     "godwit deploy --on-site-loss default ",
 ];
 
-/// The settings whose released default was unsafe. The changelog has the step for each, and files that name them still open.
+/// The settings whose released default was unsafe, or lacked IPv6. The changelog has the step for each, and files that name them
+/// still open.
 const CHANGED_SETTINGS: &str =
     "access_whole_state cpu_threshold default_limits deployer_capabilities deployer_privileges
     force_tunnel guest_devices guest_disk_mb guest_pids_limit guest_pod_fields guest_privileges guest_service_images image_min_free_mb
-    keep_client_volumes_days ledger_limit_mb ledger_names ledger_reserve_mb memory_threshold other_operators
+    keep_client_volumes_days ledger_limit_mb ledger_names ledger_reserve_mb listen memory_threshold other_operators
     prefix_guest_labels registration retain return_after_drain set_aside_keep_s shutdown_drain_s sleep_on_shutdown
     strict_compose tunnel_between_operators verify_checkpoints";
 

@@ -18,7 +18,11 @@ use tracing::info;
 
 use crate::requests::certificate;
 
-pub(super) fn serve_api(context: &SiteContext, listeners: godwit_api::Listeners, site: godwit_api::SiteHandle) -> JoinHandle<()> {
+pub(super) fn serve_api(
+    context: &SiteContext,
+    listeners: godwit_api::Listeners,
+    site: godwit_api::SiteHandle,
+) -> JoinHandle<()> {
     certificate::keep_renewed(context, listeners.identity());
     let (docker, sockets) = (DockerApi::new(site.clone()), context.runtime.api_sockets.clone());
     sockets.set_handler(Some(Arc::new(move |holder, stream, last| {
