@@ -4,14 +4,14 @@ use std::io;
 use std::net::{IpAddr, SocketAddrV4};
 use std::time::Duration;
 
+use netlink_packet_core::{DefaultNla, Emitable, NLA_F_NESTED};
 use netlink_packet_netfilter::conntrack::{
     self, ConntrackAttribute, ConntrackMessage, IPTuple, ProtoInfo, ProtoInfoTCP, ProtoTuple, Status, Tuple,
 };
 use netlink_packet_netfilter::{
     NetfilterHeader, NetfilterMessage, NetfilterMessageInner, NetfilterProtoFamily, NetfilterSubsystem,
 };
-use rtnetlink::packet_core::{DefaultNla, Emitable, NLA_F_NESTED};
-use rtnetlink::sys::protocols::NETLINK_NETFILTER;
+use nix::libc::NETLINK_NETFILTER;
 use rtnetlink::sys::{Socket, SocketAddr};
 
 use super::{netlink, reply_routing};
@@ -182,7 +182,7 @@ pub(super) fn is_closed(attribute: &ConntrackAttribute) -> bool {
 }
 
 pub(super) fn connect() -> io::Result<Socket> {
-    let mut kernel = Socket::new(NETLINK_NETFILTER)?;
+    let kernel = Socket::new(NETLINK_NETFILTER)?;
     kernel.bind_auto()?;
     kernel.connect(&SocketAddr::new(0, 0))?;
     Ok(kernel)
