@@ -87,7 +87,7 @@ if [[ $build == true ]]; then
     exit 2
   fi
   # RocksDB's C++ takes minutes to compile, and mostly is here already.
-  rocksdb=$(find "${CARGO_TARGET_DIR:-target}/debug/build" -path '*/librocksdb-sys-*/out/librocksdb.a' -print -quit 2>/dev/null || true)
+  rocksdb=$(find "${CARGO_TARGET_DIR:-target}/debug/build" -path '*/librocksdb-sys/*/out/librocksdb.a' -print -quit 2>/dev/null || true)
   if [[ -n $rocksdb ]]; then
     ROCKSDB_LIB_DIR=$(realpath "$(dirname "$rocksdb")")
     export ROCKSDB_LIB_DIR ROCKSDB_STATIC=1

@@ -24,7 +24,7 @@ build() {
   # With the release's own profiles cargo would compile many dependencies again.
   sed -n '/^\[profile\./,$p' Cargo.toml >"$work/source/profiles.toml"
   # In a shared directory cargo would overwrite the programs under test.
-  [[ ! -d $target/debug/deps ]] || copy_dependencies "$target/debug" "$work/target/debug"
+  [[ ! -d $target/debug/build ]] || copy_dependencies "$target/debug" "$work/target/debug"
   # Cargo runs in this checkout and so reads its .cargo/config.toml alone. The release's file would change the compiler's
   # flags and the path in HOST_CXX, and so compile every dependency again. These two crates take long to optimise.
   GODWIT_DASHBOARD=prebuilt CARGO_INCREMENTAL=0 cargo build --locked --manifest-path "$work/source/Cargo.toml" \

@@ -32,15 +32,14 @@ copy_dependencies() {
   (
     cd "$1" || exit
     # Cargo's lock: no build changes the files meanwhile.
-    flock .cargo-lock find .fingerprint build deps -mindepth 1 -maxdepth 1 ! -name '*godwit*' \
-      \( -type d -o -name 'lib*' \) -exec cp -a --reflink=auto --parents -t "$to" {} +
+    flock .cargo-lock find build -mindepth 1 -maxdepth 1 ! -name 'godwit*' -exec cp -a --reflink=auto --parents -t "$to" {} +
   )
 }
 
 # Gives a new clone the dependencies that another has compiled. Cargo checks them, and compiles those that do not fit.
 restore_dependencies() {
   local debug=${CARGO_TARGET_DIR:-target}/debug saved=$CACHE/dependencies
-  [[ ! -d $debug/deps && -w $saved && $(cat "$saved/compiler" 2>/dev/null) == "$(rustc -V)" ]] || return 0
+  [[ ! -d $debug/build && -w $saved && $(cat "$saved/compiler" 2>/dev/null) == "$(rustc -V)" ]] || return 0
   echo "copying the compiled dependencies from $saved" >&2
   (
     flock --shared 7

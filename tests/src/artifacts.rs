@@ -12,7 +12,7 @@ pub fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the crate lies in the workspace").to_owned()
 }
 
-/// The directory that cargo builds into: a test runs from `TARGET/PROFILE/deps`.
+/// The directory that cargo builds into: a test runs from `TARGET/PROFILE/build/PACKAGE/HASH/out`.
 ///
 /// # Errors
 /// When the running program was moved elsewhere.
@@ -37,8 +37,9 @@ pub fn godwit() -> Result<PathBuf> {
 
 fn profile() -> Result<PathBuf> {
     let me = std::env::current_exe().context("own path")?;
-    let deps = me.ancestors().find(|dir| dir.ends_with("deps") || dir.ends_with("examples"));
-    let profile = deps.unwrap_or(&me).parent().context("the test does not run from cargo's target folder")?;
+    let directory = me.parent().context("own directory")?;
+    let depth = if directory.ends_with("out") { 4 } else { usize::from(directory.ends_with("examples")) };
+    let profile = directory.ancestors().nth(depth).context("the test does not run from cargo's target folder")?;
     Ok(profile.to_owned())
 }
 

@@ -4,7 +4,7 @@
 test_quotas() {
   local arch=amd64 program system
   program=${GODWIT_DISK_TESTS:-$(cargo build "${SELECTION[@]}" --test disk --message-format json |
-    sed -n 's|.*"executable":"\([^"]*/deps/disk-[^"]*\)".*|\1|p')}
+    sed -n 's|.*"executable":"\([^"]*/out/disk-[^"]*\)".*|\1|p')}
   new_logs quotas
   new_small_guest quotas tests/vm/quotas-init.sh
   add_modules modules virtio_pci virtio_blk crc32c_generic ext4 xfs quota_v2 overlay
