@@ -20,7 +20,7 @@
 //!
 //! Invariant: no network, images or page content here: the service does everything that can fail for those reasons.
 
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -543,9 +543,7 @@ fn bound(path: &Path, kind: SockType) -> io::Result<OwnedFd> {
 
 /// Accepts the next connection, and drops it unless the peer is root.
 fn accepted(listener: &OwnedFd, flags: SockFlag) -> Option<OwnedFd> {
-    let raw = accept4(listener.as_raw_fd(), flags | SockFlag::SOCK_CLOEXEC).ok()?;
-    // SAFETY: `accept4` has just returned this descriptor, and nothing else owns it.
-    let socket = unsafe { OwnedFd::from_raw_fd(raw) };
+    let socket = accept4(listener, flags | SockFlag::SOCK_CLOEXEC).ok()?;
     match getsockopt(&socket, PeerCredentials) {
         Ok(peer) if peer.uid() == 0 => Some(socket),
         peer => {

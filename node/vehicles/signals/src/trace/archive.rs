@@ -29,15 +29,9 @@ pub fn read_member<T>(
         _ => failed(explain(error)),
     })?;
     budget.set(u64::MAX);
-    let names: Vec<_> = (0..archive.len()).map(|index| name(&mut archive, index)).collect();
+    let names: Vec<_> = archive.file_names().map(|name| name.unwrap_or_default().into_owned()).collect();
     let index = find(&names, select.unwrap_or_default())?;
     read(&mut Member(archive.by_index(index).map_err(explain).map_err(failed)?))
-}
-
-/// A member's path. macOS writes UTF-8 without the flag for it, which `zip` would decode as code page 437.
-fn name(archive: &mut ZipArchive<impl Read + Seek>, index: usize) -> String {
-    let utf8 = archive.by_index_raw(index).ok().and_then(|member| String::from_utf8(member.name_raw().to_vec()).ok());
-    utf8.unwrap_or_else(|| archive.name_for_index(index).unwrap_or_default().to_owned())
 }
 
 /// The index of the selected member.
@@ -76,7 +70,7 @@ struct Member<R>(R);
 
 impl<R: Read> Read for Member<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.0.read(buffer).map_err(|error| explain(error.into()))
+        self.0.read(buffer).map_err(|error| explain(error.downcast().unwrap_or_else(ZipError::Io)))
     }
 }
 

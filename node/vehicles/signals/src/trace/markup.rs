@@ -3,7 +3,7 @@
 use std::io::Read;
 
 use xml::attribute::OwnedAttribute;
-use xml::reader::{EventReader, ParserConfig2, XmlEvent};
+use xml::reader::{EventReader, ParserConfig, XmlEvent};
 
 use super::fcd::FloatingCar;
 use super::gpx::Gpx;
@@ -51,7 +51,7 @@ pub trait Document {
 
 pub fn read(lines: Lines<impl Read>, selection: &mut Selection, emit: Emit<'_>) -> Result<(), Error> {
     // `Lines` has decoded the file, whatever it declares.
-    let mut reader = ParserConfig2::new()
+    let mut reader = ParserConfig::new()
         .override_encoding(Some(xml::Encoding::Utf8))
         .ignore_invalid_encoding_declarations(true)
         .max_data_length(TEXT_MAX)

@@ -1,7 +1,7 @@
 //! The holder process: a state machine around one dump, served on a Unix socket.
 
 use std::io;
-use std::os::fd::{AsFd, AsRawFd, FromRawFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -78,9 +78,7 @@ fn next_client(listener: &OwnedFd, state: &State) -> Option<OwnedFd> {
                 continue;
             }
         }
-        let Ok(client) = accept4(listener.as_raw_fd(), SockFlag::SOCK_CLOEXEC) else { continue };
-        // SAFETY: `accept4` has just returned this descriptor, so it is open and has no other owner.
-        let client = unsafe { OwnedFd::from_raw_fd(client) };
+        let Ok(client) = accept4(listener, SockFlag::SOCK_CLOEXEC) else { continue };
         match getsockopt(&client, sockopt::PeerCredentials) {
             Ok(peer) if peer.uid() == 0 || peer.uid() == geteuid().as_raw() => return Some(client),
             _ => tracing::warn!("the holder refused a connection from another user"),
