@@ -98,7 +98,7 @@ fn a_renewed_certificate_is_served_without_a_restart_and_a_bad_pair_is_reported(
     let make = || rcgen::generate_simple_self_signed(["localhost".to_owned()]);
     let (old, new) = (make()?, make()?);
     fs::write(&certificate, old.cert.pem())?;
-    fs::write(&key, old.key_pair.serialize_pem())?;
+    fs::write(&key, old.signing_key.serialize_pem())?;
     let settings = Settings::usual().with("api_listen", "127.0.0.1:0").with("api_tls_cert", &certificate);
     let mesh = Mesh::found(vec![node], &settings.with("api_tls_key", &key))?;
     let node = mesh.node(1);
@@ -115,7 +115,7 @@ fn a_renewed_certificate_is_served_without_a_restart_and_a_bad_pair_is_reported(
     fs::write(&certificate, new.cert.pem())?;
     mesh.until("the site reports the key of another certificate", LONG, |_| node.complains("key.pem"))?;
     ensure!(served()? == before);
-    fs::write(&key, new.key_pair.serialize_pem())?;
+    fs::write(&key, new.signing_key.serialize_pem())?;
     mesh.until("the site serves the new certificate", LONG, |_| {
         ensure!(served()? != before && node.complains("key.pem").is_err());
         Ok(())

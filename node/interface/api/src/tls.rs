@@ -118,7 +118,7 @@ impl Identity {
     pub fn self_signed(file: &Path, names: Vec<String>) -> Result<Self, BadIdentity> {
         if !file.exists() {
             let made = rcgen::generate_simple_self_signed(names).map_err(bad(file))?;
-            let pem = made.cert.pem() + &made.key_pair.serialize_pem();
+            let pem = made.cert.pem() + &made.signing_key.serialize_pem();
             godwit_os::file::write(file, pem, WriteOptions::DURABLE.mode(0o600)).map_err(bad(file))?;
         }
         Self::read(file, file)

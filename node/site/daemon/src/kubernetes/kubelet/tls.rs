@@ -56,7 +56,7 @@ pub(super) fn acceptor(authorities: &str) -> Result<TlsAcceptor> {
 fn identity() -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>)> {
     let Some(path) = CERTIFICATES.into_iter().find(|path| Path::new(path).exists()) else {
         let made = rcgen::generate_simple_self_signed(vec![godwit_kube::VIRTUAL_NODE.to_owned()])?;
-        return Ok((vec![made.cert.der().clone()], PrivatePkcs8KeyDer::from(made.key_pair.serialize_der()).into()));
+        return Ok((vec![made.cert.der().clone()], PrivatePkcs8KeyDer::from(made.signing_key.serialize_der()).into()));
     };
     let chain = CertificateDer::pem_file_iter(path).and_then(Iterator::collect::<Result<Vec<_>, _>>);
     let key_path = path.replace(".crt", ".key");
