@@ -5,9 +5,10 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use futures::{StreamExt, TryStreamExt};
+use rtnetlink::Handle;
 use rtnetlink::MulticastGroup::{Ipv4Ifaddr, Ipv4Route, Ipv6Ifaddr, Ipv6Route, Link};
 use rtnetlink::packet_route::AddressFamily;
-use rtnetlink::packet_route::address::AddressAttribute;
+use rtnetlink::packet_route::address::{AddressAttribute, AddressMessage};
 use tokio::sync::Notify;
 
 /// Notifies `changed` after each change of a link, address or route. It needs no privileges.
@@ -15,8 +16,10 @@ use tokio::sync::Notify;
 /// # Errors
 /// If the netlink socket cannot be opened.
 pub fn watch(changed: Arc<Notify>) -> io::Result<()> {
-    let (connection, handle, mut changes) =
+    let (mut connection, handle, mut changes) =
         rtnetlink::new_multicast_connection(&[Link, Ipv4Ifaddr, Ipv4Route, Ipv6Ifaddr, Ipv6Route])?;
+    // A message of a newer kernel that cannot be decoded is a change too.
+    connection.set_forward_malformed_unsolicited(true);
     tokio::spawn(connection);
     tokio::spawn(async move {
         while changes.next().await.is_some() {
@@ -31,18 +34,26 @@ pub fn watch(changed: Arc<Notify>) -> io::Result<()> {
 pub(crate) async fn set_address(device: u32, address: Ipv4Addr, prefix: u8) -> io::Result<()> {
     let (connection, handle, _) = rtnetlink::new_connection()?;
     let set = async {
-        let present: Vec<_> = handle.address().get().set_link_index_filter(device).execute().try_collect().await?;
-        for other in present {
-            if other.header.family == AddressFamily::Inet
-                && !other.attributes.contains(&AddressAttribute::Local(address.into()))
-            {
+        for other in addresses(&handle, device).await? {
+            if !other.attributes.contains(&AddressAttribute::Local(address.into())) {
                 handle.address().del(other).execute().await?;
             }
         }
-        handle.address().add(device, address.into(), prefix).replace().execute().await
+        handle.address().replace_ip(device, address.into(), prefix).execute().await
     };
     tokio::select! {
-        () = connection => Err(io::ErrorKind::UnexpectedEof.into()),
+        closed = connection => Err(closed.map_or_else(io::Error::other, |()| io::ErrorKind::UnexpectedEof.into())),
         set = set => set.map_err(io::Error::other),
+    }
+}
+
+/// Lists the IPv4 addresses of a device. The kernel interrupts the dump if an address of any device changes meanwhile.
+async fn addresses(handle: &Handle, device: u32) -> Result<Vec<AddressMessage>, rtnetlink::Error> {
+    loop {
+        let dump = handle.address().dump().match_family(AddressFamily::Inet).match_ifindex(device);
+        match dump.execute().try_collect().await {
+            Err(rtnetlink::Error::IncompleteDump) => {}
+            listed => return listed,
+        }
     }
 }
