@@ -44,7 +44,7 @@ impl ReturnPaths {
     /// The table with the paths of this file, which need not exist.
     pub fn open(path: PathBuf) -> Self {
         let mut paths = Self::default();
-        for (header, site) in fs::read(&path).unwrap_or_default().chunks_exact(RECORD_BYTES).filter_map(decode) {
+        for (header, site) in fs::read(&path).unwrap_or_default().as_chunks().0.iter().filter_map(decode) {
             paths.insert(header, site);
         }
         Self { path: Some(path), room: 0, ..paths }
@@ -118,7 +118,7 @@ fn encode(Header { from, to, protocol, ports }: Header, site: SiteId) -> [u8; RE
     record
 }
 
-fn decode(record: &[u8]) -> Option<(Header, SiteId)> {
+fn decode(record: &[u8; RECORD_BYTES]) -> Option<(Header, SiteId)> {
     let address = |at: usize| Some(Ipv6Addr::from(*record.get(at..)?.first_chunk::<16>()?).to_canonical());
     let port = |at: usize| Some(u16::from_be_bytes(*record.get(at..)?.first_chunk()?));
     let header =
