@@ -87,28 +87,31 @@ impl Endpoint {
             _ => {}
         }
         let peer = LinkUnspec::new_with_name(INTERFACE).address(self.mac.to_vec()).setns_by_pid(pid);
-        let pair = LinkVeth::new(&self.veth, INTERFACE).set_info_data(InfoData::Veth(InfoVeth::Peer(peer.build())));
+        let pair =
+            LinkVeth::new(&self.veth, INTERFACE).set_info_data(InfoData::Veth(vec![InfoVeth::Peer(peer.build())]));
         request(NewLink(pair.build()), NLM_F_CREATE | NLM_F_EXCL)
     }
 
     /// Runs in the container's namespace.
     fn set_up_interface(&self) -> io::Result<()> {
         let index = if_nametoindex(INTERFACE)?;
-        request(SetLink(LinkUnspec::new_with_index(index).up().build()), 0)?;
+        request(SetLink(LinkUnspec::new_with_ifindex(index).up().build()), 0)?;
         let Addressing { address, prefix, gateway } = self.four;
-        set_address(AddressMessageBuilder::<Ipv4Addr>::new().index(index).address(address, prefix).build())?;
+        set_address(AddressMessageBuilder::<Ipv4Addr>::new().ifindex(index).address(address, prefix).build())?;
         // Routes are marked as `ip route add` marks them.
-        set_route(RouteMessageBuilder::<Ipv4Addr>::new().gateway(gateway).protocol(RouteProtocol::Boot).build())?;
+        set_route(
+            RouteMessageBuilder::<Ipv4Addr>::new_static().gateway(gateway).protocol(RouteProtocol::Boot).build(),
+        )?;
 
         // The container's own sysctls may have switched IPv6 off.
         let switch = fs::read_to_string(format!("/proc/sys/net/ipv6/conf/{INTERFACE}/disable_ipv6"));
         let has_six = switch.is_ok_and(|off| off.trim() == "0");
         let Some(Addressing { address, prefix, gateway }) = self.six.filter(|_| has_six) else { return Ok(()) };
-        let mut own = AddressMessageBuilder::<Ipv6Addr>::new().index(index).address(address, prefix).build();
+        let mut own = AddressMessageBuilder::<Ipv6Addr>::new().ifindex(index).address(address, prefix).build();
         // The address is unique in the mesh, and a restored socket cannot wait for duplicate address detection.
-        own.header.flags |= AddressHeaderFlags::Nodad;
+        own.header.flags |= AddressHeaderFlags::NoDad;
         set_address(own)?;
-        set_route(RouteMessageBuilder::<Ipv6Addr>::new().gateway(gateway).protocol(RouteProtocol::Boot).build())
+        set_route(RouteMessageBuilder::<Ipv6Addr>::new_static().gateway(gateway).protocol(RouteProtocol::Boot).build())
     }
 }
 
@@ -126,7 +129,7 @@ pub fn is_attached(veth: &str) -> bool {
 pub fn attach(veth: &str, bridge: &str) -> io::Result<()> {
     let absent = |errno: Errno| io::Error::other(format!("find the bridge {bridge}: {errno}; is godwit running?"));
     let (port, bridge) = (if_nametoindex(veth)?, if_nametoindex(bridge).map_err(absent)?);
-    request(SetLink(LinkUnspec::new_with_index(port).controller(bridge).up().build()), 0)?;
+    request(SetLink(LinkUnspec::new_with_ifindex(port).controller(bridge).up().build()), 0)?;
     request(NewLink(LinkBridgePort::new(port).hairpin(true).build()), 0)
 }
 

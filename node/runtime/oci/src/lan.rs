@@ -32,8 +32,8 @@ impl Assignment {
     /// Configures this thread's network namespace. Idempotent.
     pub(crate) fn apply_here(self) -> io::Result<()> {
         let index = if_nametoindex(INTERFACE)?;
-        set_address(AddressMessageBuilder::<Ipv4Addr>::new().index(index).address(self.address, 32).build())?;
-        set_route(RouteMessageBuilder::<Ipv4Addr>::new().gateway(self.gateway).pref_source(self.address).build())
+        set_address(AddressMessageBuilder::<Ipv4Addr>::new().ifindex(index).address(self.address, 32).build())?;
+        set_route(RouteMessageBuilder::<Ipv4Addr>::new_static().gateway(self.gateway).pref_source(self.address).build())
     }
 }
 

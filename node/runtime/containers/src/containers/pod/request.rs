@@ -157,7 +157,7 @@ mod tests {
     async fn https_accepts_a_self_signed_certificate() {
         let ((port, listener), made) =
             (listen().await, rcgen::generate_simple_self_signed(["app".to_owned()]).unwrap());
-        let key = PrivateKeyDer::Pkcs8(made.key_pair.serialize_der().into());
+        let key = PrivateKeyDer::Pkcs8(made.signing_key.serialize_der().into());
         let config = rustls::ServerConfig::builder_with_provider(rustls::crypto::aws_lc_rs::default_provider().into());
         let config = config.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
         let config = Arc::new(config.with_single_cert(vec![made.cert.der().clone()], key).unwrap());
