@@ -33,11 +33,8 @@ impl BridgePorts {
     /// Subscribes to changes of this host's links, on the current tokio runtime.
     pub fn watch(range: Range) -> Result<Self, Error> {
         let (queries, handle, _) = rtnetlink::new_connection().map_err(failed("open a netlink socket"))?;
-        let (monitor, _, changes) =
-            rtnetlink::new_multicast_connection(&[MulticastGroup::Link]).map_err(failed("watch the links"))?;
         tokio::spawn(queries);
-        tokio::spawn(monitor);
-        let changes = changes.map(drop).chain(futures::stream::pending()).boxed();
+        let changes = netlink::changes(&[MulticastGroup::Link]).map_err(failed("watch the links"))?;
         Ok(Self { range, handle, changes, ports: Ports::new() })
     }
 
@@ -104,15 +101,15 @@ async fn identify(handle: &Handle, port: &str) -> Option<Ipv4Addr> {
         return None;
     }
     let (mut peer, mut namespace) = (None, None);
-    for attribute in attributes(handle.link().get().match_name(port)).await {
+    for attribute in attributes(handle.link().dump().match_name(port)).await {
         match attribute {
             LinkAttribute::Link(index) => peer = Some(index),
             LinkAttribute::LinkNetNsId(id) => namespace = Some(id),
             _ => {}
         }
     }
-    let mut query = handle.link().get().match_index(peer?);
-    query.message_mut().attributes.push(LinkAttribute::IfNetnsId(namespace?));
+    let mut query = handle.link().dump().match_ifindex(peer?);
+    query.message_mut().attributes.push(LinkAttribute::IfNetNsId(namespace?));
     attributes(query).await.into_iter().find_map(|attribute| match attribute {
         LinkAttribute::Address(mac) => <[u8; 4]>::try_from(mac.strip_prefix(&[0x02, 0x42])?).ok().map(Ipv4Addr::from),
         _ => None,

@@ -8,10 +8,10 @@ use std::net::{IpAddr, Ipv6Addr};
 
 use rtnetlink::packet_route::neighbour::NeighbourFlags;
 use rtnetlink::packet_route::route::RouteType;
-use rtnetlink::{Handle, RouteMessageBuilder};
+use rtnetlink::{Handle, NeighbourMessageBuilder, RouteMessageBuilder};
 
 use super::interface::BRIDGE;
-use super::netlink::{METRIC_DEVICE, METRIC_PERSISTENT, PROTOCOL, remove, replace};
+use super::netlink::{METRIC_DEVICE, METRIC_PERSISTENT, PROTOCOL, is_errno, remove, replace};
 use super::sysctl;
 use crate::Error;
 
@@ -64,7 +64,10 @@ pub(crate) async fn set_route(
     device: Option<u32>,
 ) -> Result<(), rtnetlink::Error> {
     let route = |metric| {
-        RouteMessageBuilder::<Ipv6Addr>::new().destination_prefix(address, 128).protocol(PROTOCOL).priority(metric)
+        RouteMessageBuilder::<Ipv6Addr>::new_static()
+            .destination_prefix(address, 128)
+            .protocol(PROTOCOL)
+            .priority(metric)
     };
     if is_here {
         remove(handle, route(METRIC_PERSISTENT)).await?;
@@ -77,12 +80,13 @@ pub(crate) async fn set_route(
     }
     // Without a bridge nobody asks.
     let Ok(bridge) = nix::net::if_::if_nametoindex(BRIDGE) else { return Ok(()) };
-    let mut answers = handle.neighbours().add(bridge, IpAddr::V6(address)).flags(NeighbourFlags::Proxy).replace();
+    let entry = NeighbourMessageBuilder::new().ifindex(bridge).destination(IpAddr::V6(address));
+    let entry = entry.flags(NeighbourFlags::Proxy).build();
     if !is_here {
-        return answers.execute().await;
+        return handle.neighbour().replace(entry).execute().await;
     }
-    match handle.neighbours().del(answers.message_mut().clone()).execute().await {
-        Err(rtnetlink::Error::NetlinkError(error)) if error.raw_code() == -nix::libc::ENOENT => Ok(()),
+    match handle.neighbour().del(entry).execute().await {
+        Err(error) if is_errno(&error, nix::libc::ENOENT) => Ok(()),
         other => other,
     }
 }

@@ -69,17 +69,15 @@ use std::sync::Arc;
 
 pub use error::Error;
 pub use firewall::Firewall;
-use futures::TryStreamExt;
 use godwit_protocol::Address;
 pub use interface::{BRIDGE, is_neighbour, mac};
-use netlink::{METRIC_DEVICE, METRIC_PERSISTENT, PROTOCOL, host_route, remove, replace};
+use netlink::{METRIC_DEVICE, METRIC_PERSISTENT, host_route, remove, replace};
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, socket};
 use outgoing::OutgoingHold;
 use packet_buffer::PacketBuffer;
 pub use packet_buffer::PacketSink;
 pub use port::{Port, Protocol};
 pub use range::Range;
-use rtnetlink::packet_route::address::AddressScope;
 use rtnetlink::packet_route::route::{RouteAddress, RouteAttribute, RouteHeader, RouteMessage, RouteType};
 use rtnetlink::{Handle, RouteMessageBuilder, packet_route};
 use serde::{Deserialize, Serialize};
@@ -381,16 +379,8 @@ impl Routes {
     /// # Errors
     /// [`Error::Network`].
     pub async fn all(&self) -> Result<Vec<(Address, NextHop)>, Error> {
-        let mut query = RouteMessage::default();
-        query.header.address_family = packet_route::AddressFamily::Inet;
-        let routes: Vec<RouteMessage> = self
-            .handle
-            .route()
-            .get(query)
-            .execute()
-            .try_collect()
-            .await
-            .map_err(|e| Error::Network(format!("list routes: {e}")))?;
+        let routes = netlink::own_routes(&self.handle, packet_route::AddressFamily::Inet).await;
+        let routes = routes.map_err(netlink::failed("list routes"))?;
         let mut next_hops: BTreeMap<Address, NextHop> = BTreeMap::new();
         for route in routes {
             match parse_host_route(&route, self.range, self.tunnel) {
@@ -420,7 +410,7 @@ async fn open_packet_buffer(handle: &Handle, range: Range) -> io::Result<PacketB
 
 fn parse_host_route(route: &RouteMessage, range: Range, tunnel: Option<u32>) -> Option<(Address, NextHop)> {
     let header = &route.header;
-    if (header.protocol, header.destination_prefix_length, header.table) != (PROTOCOL, 32, RouteHeader::RT_TABLE_MAIN) {
+    if (header.destination_prefix_length, header.table) != (32, RouteHeader::RT_TABLE_MAIN) {
         return None;
     }
     let (mut to, mut next_hop, mut device, mut passing) = (None, NextHop::Nowhere, None, false);
@@ -448,10 +438,8 @@ async fn accept_any_source(handle: &Handle, range: Range, name: &str, index: u32
     sysctl::set(&format!("net/ipv4/conf/{name}/rp_filter"), "0")?;
     // A packet that this site has sent can come back, from the buffer or from another site's.
     sysctl::set(&format!("net/ipv4/conf/{name}/accept_local"), "1")?;
-    let mut address = handle.address().add(index, range.gateway().into(), 32).replace();
-    // With this scope it is never chosen as a source address.
-    address.message_mut().header.scope = AddressScope::Host;
-    address.execute().await.map_err(|error| Error::Network(format!("give {name} an address: {error}")))
+    let set = netlink::set_host_address(handle, index, range.gateway()).await;
+    set.map_err(netlink::failed(format!("give {name} an address")))
 }
 
 #[cfg(test)]

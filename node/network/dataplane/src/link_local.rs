@@ -30,8 +30,7 @@ pub async fn settle(pid: u32, address: Address) -> Result<(), Error> {
     netlink::session(Some(pid), async move |handle| {
         let index = netlink::index_of(INTERFACE)?;
         // Replacing it would not end the detection. It may not be there yet.
-        let tentative = handle.address().add(index, own.into(), 64).message_mut().clone();
-        let _ = handle.address().del(tentative).execute().await;
+        let _ = handle.address().del_ip(index, own.into(), 64).execute().await;
         netlink::set_address(&handle, index, own.into(), 64).await
     })
     .await

@@ -5,21 +5,25 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
-use futures::StreamExt;
+use futures::stream::BoxStream;
+use futures::{Stream, StreamExt, TryStreamExt};
 use godwit_os::deadline::scaled;
 use godwit_os::namespace::in_namespace;
 use godwit_protocol::Address;
-use rtnetlink::packet_core::{
+use netlink_packet_core::{
     NLM_F_DUMP, NLM_F_REQUEST, NetlinkDeserializable, NetlinkHeader, NetlinkMessage, NetlinkPayload,
     NetlinkSerializable,
 };
+use nix::libc::{EBUSY, ENODEV, ENOENT, ESRCH};
 use rtnetlink::packet_route::AddressFamily;
-use rtnetlink::packet_route::address::{AddressAttribute, AddressHeaderFlags};
+use rtnetlink::packet_route::address::{AddressAttribute, AddressHeaderFlags, AddressScope};
 use rtnetlink::packet_route::neighbour::{NeighbourAttribute, NeighbourFlags};
 use rtnetlink::packet_route::route::{RouteMessage, RouteProtocol, RouteScope, RouteType};
-use rtnetlink::packet_route::rule::RuleAttribute;
+use rtnetlink::packet_route::rule::{RuleAttribute, RuleMessage};
 use rtnetlink::sys::Socket;
-use rtnetlink::{Handle, IpVersion, LinkUnspec, RouteMessageBuilder};
+use rtnetlink::{
+    AddressMessageBuilder, Handle, LinkUnspec, MulticastGroup, NeighbourMessageBuilder, RouteMessageBuilder,
+};
 
 use crate::Error;
 
@@ -35,43 +39,85 @@ pub(super) const METRIC_DEVICE: u32 = 50;
 /// The kernel answers a [`session`] at once; one that takes this long is stuck.
 const DEADLINE: Duration = Duration::from_secs(15);
 
+/// How often a dump starts again because its entries have changed meanwhile, and the pause before that.
+const DUMP_RETRIES: usize = 20;
+const DUMP_PAUSE: Duration = Duration::from_millis(5);
+
+/// Whether the kernel has refused a request with this error number.
+pub(super) const fn is_errno(error: &rtnetlink::Error, errno: i32) -> bool {
+    matches!(error, rtnetlink::Error::NetlinkError(error) if error.code == -errno)
+}
+
+/// Collects a dump, and repeats one that a change has interrupted. A socket is busy until the kernel has sent all of the last.
+async fn list<T, S>(dump: impl Fn() -> S) -> Result<Vec<T>, rtnetlink::Error>
+where
+    S: Stream<Item = Result<T, rtnetlink::Error>>,
+{
+    for _ in 0..DUMP_RETRIES {
+        match dump().try_collect().await {
+            Err(error) if matches!(error, rtnetlink::Error::IncompleteDump) || is_errno(&error, EBUSY) => {}
+            listed => return listed,
+        }
+        tokio::time::sleep(DUMP_PAUSE).await;
+    }
+    dump().try_collect().await
+}
+
+/// The routes of a family that are marked with [`PROTOCOL`], in every table.
+pub(super) async fn own_routes(handle: &Handle, family: AddressFamily) -> Result<Vec<RouteMessage>, rtnetlink::Error> {
+    list(|| handle.route().dump().match_family(family).match_protocol(PROTOCOL).execute()).await
+}
+
+/// All policy rules of a family.
+pub(super) async fn rules(handle: &Handle, family: AddressFamily) -> Result<Vec<RuleMessage>, rtnetlink::Error> {
+    list(|| handle.rule().dump().match_family(family).execute()).await
+}
+
+/// An item for each notification of these groups, on the current tokio runtime. The stream never ends.
+pub(super) fn changes(groups: &[MulticastGroup]) -> io::Result<BoxStream<'static, ()>> {
+    let (mut monitor, _, changes) = rtnetlink::new_multicast_connection(groups)?;
+    // A message of a newer kernel that the library cannot parse is a change too.
+    monitor.set_forward_malformed_unsolicited(true);
+    tokio::spawn(monitor);
+    Ok(changes.map(drop).chain(futures::stream::pending()).boxed())
+}
+
 /// Adds a route, or replaces the one with the same destination and metric.
 pub(super) async fn replace<T>(handle: &Handle, route: RouteMessageBuilder<T>) -> Result<(), rtnetlink::Error> {
-    handle.route().add(route.build()).replace().execute().await
+    handle.route().replace(route.build()).execute().await
 }
 
 /// Nothing to do if there is none.
 pub(super) async fn remove<T>(handle: &Handle, route: RouteMessageBuilder<T>) -> Result<(), rtnetlink::Error> {
-    let route = route.kind(RouteType::Unspec).scope(RouteScope::NoWhere).build();
+    let route = route.kind(RouteType::Unspec).scope(RouteScope::Nowhere).build();
     match handle.route().del(route).execute().await {
-        Err(rtnetlink::Error::NetlinkError(error)) if error.raw_code() == -nix::libc::ESRCH => Ok(()),
+        Err(error) if is_errno(&error, ESRCH) => Ok(()),
         other => other,
     }
 }
 
 /// A route for all packets, in a table of ours.
 pub(super) fn default_route(family: AddressFamily, table: u32) -> RouteMessageBuilder<IpAddr> {
-    let mut route = RouteMessageBuilder::<IpAddr>::new().table_id(table).protocol(PROTOCOL);
+    let mut route = RouteMessageBuilder::<IpAddr>::new_static().table_id(table).protocol(PROTOCOL);
     route.get_mut().header.address_family = family;
     route
 }
 
 pub(super) fn host_route(address: Address, metric: u32) -> RouteMessageBuilder<Ipv4Addr> {
-    RouteMessageBuilder::<Ipv4Addr>::new().destination_prefix(address.0, 32).protocol(PROTOCOL).priority(metric)
+    RouteMessageBuilder::<Ipv4Addr>::new_static().destination_prefix(address.0, 32).protocol(PROTOCOL).priority(metric)
 }
 
 /// Has the kernel answer ARP for an address on an interface while its route leads to another one, or ends that.
 pub(super) async fn set_arp_proxy(handle: &Handle, index: u32, address: Ipv4Addr, present: bool) -> Result<(), Error> {
-    let mut add = handle.neighbours().add(index, address.into()).flags(NeighbourFlags::Proxy).replace();
-    add.message_mut().attributes.push(NeighbourAttribute::Protocol(PROTOCOL));
-    let set =
-        if present { add.execute().await } else { handle.neighbours().del(add.message_mut().clone()).execute().await };
+    let entry = NeighbourMessageBuilder::new().ifindex(index).destination(address.into()).flags(NeighbourFlags::Proxy);
+    let entry = entry.append_attribute(NeighbourAttribute::Protocol(PROTOCOL)).build();
+    let set = if present {
+        handle.neighbour().replace(entry).execute().await
+    } else {
+        handle.neighbour().del(entry).execute().await
+    };
     match set {
-        Err(rtnetlink::Error::NetlinkError(error))
-            if [nix::libc::ENOENT, nix::libc::ENODEV].contains(&-error.raw_code()) =>
-        {
-            Ok(())
-        }
+        Err(error) if is_errno(&error, ENOENT) || is_errno(&error, ENODEV) => Ok(()),
         set => set.map_err(failed(format!("set proxy ARP for {address}"))),
     }
 }
@@ -79,20 +125,17 @@ pub(super) async fn set_arp_proxy(handle: &Handle, index: u32, address: Ipv4Addr
 /// Deletes all proxy entries, routes and policy rules that are marked with [`PROTOCOL`], in every table. Goes on after a failure: without IPv6
 /// there is nothing to list for it.
 pub async fn flush(handle: &Handle) {
-    let proxies: Vec<_> = handle.neighbours().get().proxies().execute().collect().await;
+    let proxies = list(|| handle.neighbour().dump().proxy().execute()).await;
     for proxy in
         proxies.into_iter().flatten().filter(|it| it.attributes.contains(&NeighbourAttribute::Protocol(PROTOCOL)))
     {
-        drop(handle.neighbours().del(proxy).execute().await);
+        drop(handle.neighbour().del(proxy).execute().await);
     }
-    for (family, version) in [(AddressFamily::Inet, IpVersion::V4), (AddressFamily::Inet6, IpVersion::V6)] {
-        let mut query = RouteMessage::default();
-        query.header.address_family = family;
-        let routes: Vec<_> = handle.route().get(query).execute().collect().await;
-        for route in routes.into_iter().flatten().filter(|route| route.header.protocol == PROTOCOL) {
+    for family in [AddressFamily::Inet, AddressFamily::Inet6] {
+        for route in own_routes(handle, family).await.into_iter().flatten() {
             drop(handle.route().del(route).execute().await);
         }
-        let rules: Vec<_> = handle.rule().get(version).execute().collect().await;
+        let rules = rules(handle, family).await;
         let ours = RuleAttribute::Protocol(PROTOCOL);
         for rule in rules.into_iter().flatten().filter(|rule| rule.attributes.contains(&ours)) {
             drop(handle.rule().del(rule).execute().await);
@@ -103,19 +146,25 @@ pub async fn flush(handle: &Handle) {
 /// Gives an interface an address, as `ip address replace` does. An IPv6 address skips duplicate address detection: it is unique
 /// in the mesh, and a restored socket cannot wait for the result.
 pub(crate) async fn set_address(handle: &Handle, index: u32, address: IpAddr, prefix: u8) -> Result<(), Error> {
-    let mut request = handle.address().add(index, address, prefix).replace();
+    let mut request = handle.address().replace_ip(index, address, prefix);
     let message = request.message_mut();
     message.attributes.retain(|attribute| !matches!(attribute, AddressAttribute::Broadcast(_)));
     if address.is_ipv6() {
-        message.header.flags |= AddressHeaderFlags::Nodad;
+        message.header.flags |= AddressHeaderFlags::NoDad;
     }
     request.execute().await.map_err(failed(format!("add the address {address}/{prefix}")))
 }
 
+/// Gives an interface an address that is never chosen as a source.
+pub(super) async fn set_host_address(handle: &Handle, index: u32, address: Ipv4Addr) -> Result<(), rtnetlink::Error> {
+    let message = AddressMessageBuilder::<Ipv4Addr>::new().ifindex(index).address(address, 32);
+    handle.address().replace(message.scope(AddressScope::Host).build()).execute().await
+}
+
 /// Deletes an interface, if it exists.
 pub async fn delete_link(handle: &Handle, name: &str) -> Result<(), Error> {
-    match handle.link().del_with_message(LinkUnspec::new_with_name(name).build()).execute().await {
-        Err(rtnetlink::Error::NetlinkError(error)) if error.raw_code() == -nix::libc::ENODEV => Ok(()),
+    match handle.link().del(LinkUnspec::new_with_name(name).build()).execute().await {
+        Err(error) if is_errno(&error, ENODEV) => Ok(()),
         deleted => deleted.map_err(failed(format!("delete {name}"))),
     }
 }
@@ -159,8 +208,11 @@ pub async fn set_loopback_addresses(pid: u32, [four, six]: [IpAddr; 2], present:
     const LOOPBACK: u32 = 1;
     session(Some(pid), async move |handle| {
         let set = async |address, prefix| {
-            let mut add = handle.address().add(LOOPBACK, address, prefix).replace();
-            if present { add.execute().await } else { handle.address().del(add.message_mut().clone()).execute().await }
+            if present {
+                handle.address().replace_ip(LOOPBACK, address, prefix).execute().await
+            } else {
+                handle.address().del_ip(LOOPBACK, address, prefix).execute().await
+            }
         };
         let _ = set(six, 128).await;
         set(four, 32).await.map_err(failed(format!("set the address {four}")))

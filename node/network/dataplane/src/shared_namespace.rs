@@ -106,7 +106,7 @@ impl NamespaceThread {
 
     async fn set_loopback_group(&self, group: u32) -> Result<(), Error> {
         netlink::session(Some(self.id), async move |handle| {
-            let mut link = LinkUnspec::new_with_index(1).up().build();
+            let mut link = LinkUnspec::new_with_ifindex(1).up().build();
             link.attributes.push(LinkAttribute::Group(group));
             handle.link().set(link).execute().await.map_err(failed("configure a group's loopback interface"))
         })

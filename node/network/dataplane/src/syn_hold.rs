@@ -15,8 +15,8 @@ use godwit_os::namespace::in_namespace;
 use netlink_packet_sock_diag::SockDiagMessage;
 use netlink_packet_sock_diag::constants::{AF_INET, AF_INET6, IPPROTO_TCP, TCP_LISTEN, TCP_SYN_RECV};
 use netlink_packet_sock_diag::inet::{ExtensionFlags, InetRequest, SocketId, StateFlags, Timer};
+use nix::libc::NETLINK_SOCK_DIAG;
 use rtnetlink::packet_route::AddressFamily;
-use rtnetlink::sys::protocols::NETLINK_SOCK_DIAG;
 use rtnetlink::sys::{Socket, SocketAddr};
 use rtnetlink::{Handle, RouteMessageBuilder};
 
@@ -64,10 +64,10 @@ pub(super) async fn release(handle: &Handle, range: Range, address: Ipv4Addr) ->
 fn routes(range: Range, address: Ipv4Addr) -> Vec<RouteMessageBuilder<IpAddr>> {
     let six = ipv6::is_enabled().then(|| (AddressFamily::Inet6, range.to_ipv6(address).into(), 128));
     let route = |(family, address, prefix)| {
-        default_route(family, policy::HELD_SYNS.into()).priority(METRIC_DEVICE).destination_prefix(address, prefix).ok()
+        default_route(family, policy::HELD_SYNS.into()).priority(METRIC_DEVICE).destination_prefix(address, prefix)
     };
     let four = [address].into_iter().chain(lan::address_of(address)).map(|it| (AddressFamily::Inet, it.into(), 32));
-    four.chain(six).filter_map(route).collect()
+    four.chain(six).map(route).collect()
 }
 
 /// The chain for the SYNs to these addresses. The mark stays only on SYNs that it leads into the device: other firewalls read marks too.

@@ -100,11 +100,11 @@ pub async fn unplug(container: ContainerId) -> Result<(), Error> {
 async fn set_up_bridge(handle: &Handle, range: Range, mac: [u8; 6]) -> Result<(), Error> {
     if index_of(BRIDGE).is_err() {
         // Without a fixed MAC address a bridge takes one from its ports, and containers would have to ARP again as those change.
-        let bridge = LinkBridge::new(BRIDGE).address(mac.to_vec());
+        let bridge = LinkBridge::new(BRIDGE).address(mac.to_vec()).up();
         handle.link().add(bridge.build()).execute().await.map_err(failed(format!("create {BRIDGE}")))?;
     }
     let (bridge, gateway) = (index_of(BRIDGE)?, range.gateway());
-    let up = handle.link().set(LinkUnspec::new_with_index(bridge).up().build());
+    let up = handle.link().set(LinkUnspec::new_with_ifindex(bridge).up().build());
     up.execute().await.map_err(failed(format!("bring {BRIDGE} up")))?;
     netlink::set_address(handle, bridge, gateway.into(), range.prefix).await?;
     if ipv6::is_enabled() {

@@ -4,7 +4,6 @@
 
 use std::time::Duration;
 
-use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt};
 use rtnetlink::MulticastGroup;
 use tokio::time::sleep;
@@ -13,7 +12,7 @@ use tracing::{info, warn};
 use super::{Firewall, connect, policy};
 use crate::host_firewall::{self, firewalld};
 use crate::upkeep::Checked;
-use crate::{Error, lan, outbound};
+use crate::{Error, lan, netlink, outbound};
 
 /// The pause between two rounds. With the time for a repair it stays below the 10 s that the manual promises.
 const ROUND: Duration = Duration::from_secs(3);
@@ -50,7 +49,8 @@ impl Firewall {
 
     /// Follows each change at once: if wg-quick started again before the rules had moved back, they would creep towards priority 0.
     async fn keep_policy_rules(&self) {
-        let mut changes = policy_changes();
+        let changes = netlink::changes(&[MulticastGroup::Ipv4Rule, MulticastGroup::Ipv6Rule]);
+        let mut changes = changes.unwrap_or_else(|_| futures::stream::pending().boxed());
         loop {
             self.report("policy rules", self.restore_policy_rules().await);
             if tokio::time::timeout(ROUND, changes.next()).await.is_ok() {
@@ -99,16 +99,5 @@ impl Firewall {
         if failures.insert(kind, error.to_string()).is_none() {
             warn!(%error, "cannot restore the site's {kind}");
         }
-    }
-}
-
-/// An item for each change of a policy rule. The stream never ends.
-fn policy_changes() -> BoxStream<'static, ()> {
-    match rtnetlink::new_multicast_connection(&[MulticastGroup::Ipv4Rule, MulticastGroup::Ipv6Rule]) {
-        Ok((monitor, _, changes)) => {
-            tokio::spawn(monitor);
-            changes.map(drop).chain(futures::stream::pending()).boxed()
-        }
-        Err(_) => futures::stream::pending().boxed(),
     }
 }

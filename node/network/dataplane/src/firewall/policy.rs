@@ -7,14 +7,13 @@
 
 use std::net::IpAddr;
 
-use futures::TryStreamExt;
+use rtnetlink::Handle;
 use rtnetlink::packet_route::AddressFamily;
-use rtnetlink::packet_route::route::{RouteMessage, RouteType};
+use rtnetlink::packet_route::route::RouteType;
 use rtnetlink::packet_route::rule::{RuleAction, RuleAttribute, RuleFlags, RuleMessage};
-use rtnetlink::{Handle, IpVersion};
 
 use super::mark;
-use crate::netlink::{METRIC_DEVICE, METRIC_PERSISTENT, PROTOCOL, default_route, failed};
+use crate::netlink::{self, METRIC_DEVICE, METRIC_PERSISTENT, PROTOCOL, default_route, failed, is_errno};
 use crate::{Error, Range, ipv6};
 
 /// The routing table with a host route into the packet buffer for each address whose SYNs are held.
@@ -109,17 +108,17 @@ fn is_ours(message: &RuleMessage) -> bool {
 /// Whether another program's rule takes packets whatever their addresses and interfaces are.
 fn takes_all(message: &RuleMessage) -> bool {
     let selects = |attribute: &RuleAttribute| {
-        use RuleAttribute::{Destination, FwMark, Iifname, L3MDev, Oifname, Source, UidRange};
-        matches!(attribute, Source(_) | Destination(_) | FwMark(_) | Iifname(_) | Oifname(_) | L3MDev(_) | UidRange(_))
+        use RuleAttribute::{Destination, FwMark, IifName, L3MDev, OifName, Source, UidRange};
+        matches!(attribute, Source(_) | Destination(_) | FwMark(_) | IifName(_) | OifName(_) | L3MDev | UidRange(_))
     };
     let is_narrow = message.attributes.iter().any(selects) && !message.header.flags.contains(RuleFlags::Invert);
     !is_ours(message) && !is_narrow && message.header.table != LOCAL
 }
 
-fn families(range: Range) -> Vec<(AddressFamily, IpVersion, Prefix)> {
-    let mut families = vec![(AddressFamily::Inet, IpVersion::V4, (range.network.into(), range.prefix))];
+fn families(range: Range) -> Vec<(AddressFamily, Prefix)> {
+    let mut families = vec![(AddressFamily::Inet, (range.network.into(), range.prefix))];
     if ipv6::is_enabled() {
-        families.push((AddressFamily::Inet6, IpVersion::V6, (range.six.into(), 64)));
+        families.push((AddressFamily::Inet6, (range.six.into(), 64)));
     }
     families
 }
@@ -136,9 +135,8 @@ pub(super) struct Added {
 /// Adds the rules that are missing, ahead of other programs' that take all packets.
 pub(super) async fn add_rules(handle: &Handle, range: Range) -> Result<Added, Error> {
     let mut added = Added::default();
-    for (family, version, prefix) in families(range) {
-        let found: Vec<RuleMessage> =
-            handle.rule().get(version).execute().try_collect().await.map_err(failed("list the policy rules"))?;
+    for (family, prefix) in families(range) {
+        let found = netlink::rules(handle, family).await.map_err(failed("list the policy rules"))?;
         let rules = wanted(prefix);
         let count = u32::try_from(rules.len()).unwrap_or(u32::MAX);
         let rival = found.iter().filter(|it| takes_all(it)).map(|it| Rule::of(it).0).min().unwrap_or(u32::MAX);
@@ -150,9 +148,7 @@ pub(super) async fn add_rules(handle: &Handle, range: Range) -> Result<Added, Er
         let ours = Vec::from_iter(found.into_iter().filter(is_ours).map(|message| (Rule::of(&message), message)));
         let missing = Vec::from_iter(rules.iter().copied().filter(|rule| ours.iter().all(|(found, _)| found != rule)));
         for (priority, rule) in missing {
-            let mut request = handle.rule().add();
-            *request.message_mut() = rule.message(family, priority);
-            request.execute().await.map_err(failed("add a policy rule"))?;
+            handle.rule().add(rule.message(family, priority)).execute().await.map_err(failed("add a policy rule"))?;
         }
         added.former.extend(ours.into_iter().filter(|(found, _)| !rules.contains(found)).map(|(_, message)| message));
     }
@@ -168,14 +164,14 @@ pub(super) async fn delete_rules(handle: &Handle, rules: Vec<RuleMessage>) -> Re
 
 /// Routes replies into the tunnel's device, if there is one. The blackhole route behind it outlives this process.
 pub(super) async fn add_routes(handle: &Handle, range: Range, tunnel: Option<u32>) -> Result<(), Error> {
-    for (family, ..) in families(range) {
+    for (family, _) in families(range) {
         let all = || default_route(family, REPLIES.into());
         let blackhole = all().priority(METRIC_PERSISTENT).kind(RouteType::BlackHole);
         let device = tunnel.map(|device| all().priority(METRIC_DEVICE).output_interface(device));
         for route in device.into_iter().chain([blackhole]) {
             // To replace an IPv6 route by itself would wake every program that watches the routes.
             match handle.route().add(route.build()).execute().await {
-                Err(rtnetlink::Error::NetlinkError(error)) if error.raw_code() == -nix::libc::EEXIST => {}
+                Err(error) if is_errno(&error, nix::libc::EEXIST) => {}
                 added => added.map_err(failed("add the route into the tunnel"))?,
             }
         }
@@ -190,13 +186,9 @@ pub(super) async fn add_routes(handle: &Handle, range: Range, tunnel: Option<u32
 
 /// Deletes the routes for the range and for single containers that 0.4.0 had in the table of replies.
 pub(super) async fn remove_former_routes(handle: &Handle, range: Range) {
-    for (family, ..) in families(range) {
-        let mut query = RouteMessage::default();
-        query.header.address_family = family;
-        let routes: Vec<RouteMessage> = handle.route().get(query).execute().try_collect().await.unwrap_or_default();
-        for route in routes {
-            let header = &route.header;
-            if (header.protocol, header.table) == (PROTOCOL, REPLIES) && header.destination_prefix_length > 0 {
+    for (family, _) in families(range) {
+        for route in netlink::own_routes(handle, family).await.unwrap_or_default() {
+            if route.header.table == REPLIES && route.header.destination_prefix_length > 0 {
                 drop(handle.route().del(route).execute().await);
             }
         }
