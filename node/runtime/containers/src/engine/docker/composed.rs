@@ -176,8 +176,8 @@ impl ComposedProject<'_> {
         let all = self.list(&docker).await?;
         let switch = async |name: &String| match all.iter().any(|one| one.name == *name && !one.is_one_off) {
             false => Err(ErrorKind::Unsupported(format!("Docker's project {} has no container {name}", self.1))),
-            true if is_on => Ok(docker.start_container(name, None::<StartContainerOptions>).await?),
-            true => Ok(docker.stop_container(name, None::<StopContainerOptions>).await?),
+            true if is_on => Ok(docker.start_container(name, None::<StartContainerOptions>).await.map(drop)?),
+            true => Ok(docker.stop_container(name, None::<StopContainerOptions>).await.map(drop)?),
         };
         let mut switching = Vec::new();
         for name in names {

@@ -10,7 +10,8 @@ use std::time::Duration;
 use bollard::auth::DockerCredentials;
 use bollard::models::{ImageConfig, ImageInspect, ImageInspectRootFs, ImageSummary};
 use bollard::query_parameters::{
-    CreateImageOptionsBuilder, ImportImageOptions, ListImagesOptionsBuilder, RemoveImageOptions,
+    CreateImageOptionsBuilder, ExportImageOptions, ImportImageOptions, InspectImageOptions, ListImagesOptionsBuilder,
+    RemoveImageOptions,
 };
 use futures::{StreamExt, TryStreamExt};
 use godwit_os::deadline::scaled;
@@ -179,7 +180,7 @@ impl DockerRuntime {
     }
 
     async fn inspect_image(&self, name: &str) -> Result<Option<InspectedImage>, ErrorKind> {
-        let found = match self.docker.inspect_image(name).await {
+        let found = match self.docker.inspect_image(name, None::<InspectImageOptions>).await {
             Ok(found) => found,
             Err(bollard::errors::Error::DockerResponseServerError { status_code: 404, .. }) => return Ok(None),
             Err(bollard::errors::Error::JsonDataError { .. }) if self.store == Store::Containerd => {
@@ -245,7 +246,7 @@ impl DockerRuntime {
             return on_thread(move || blobs.save(image, &dir)).await;
         }
         let (mut near, far) = pipe().map_err(ErrorKind::io("create a pipe to", &dir))?;
-        let mut archive = self.docker.export_image(&found.id).boxed();
+        let mut archive = self.docker.export_image(&found.id, None::<ExportImageOptions>).boxed();
         let feed = async move {
             while let Some(piece) = archive.try_next().await? {
                 if near.write_all(&piece).await.is_err() {

@@ -146,7 +146,7 @@ impl DockerRuntime {
         self.link_handoff(&found.id, found.spec()?.deploy.container)?;
         let started = self.docker.start_container(&found.id, None::<StartContainerOptions>).await;
         self.listing.invalidate();
-        Ok(started?)
+        Ok(started.map(drop)?)
     }
 
     fn work_dir(&self, container: ContainerId) -> WorkDir {
@@ -199,7 +199,7 @@ impl Engine for DockerRuntime {
 
     async fn stop(&self, found: &Container) -> Result<(), ErrorKind> {
         let options = StopContainerOptionsBuilder::new().t(found.stop_timeout_s().into()).build();
-        Ok(self.docker.stop_container(&found.id, Some(options)).await?)
+        Ok(self.docker.stop_container(&found.id, Some(options)).await.map(drop)?)
     }
 
     async fn pause(&self, id: &str, paused: bool) -> Result<(), ErrorKind> {

@@ -8,7 +8,9 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bollard::errors::Error::DockerResponseServerError;
-use bollard::query_parameters::{ListContainersOptionsBuilder, RemoveContainerOptions, RemoveVolumeOptions};
+use bollard::query_parameters::{
+    InspectImageOptions, ListContainersOptionsBuilder, RemoveContainerOptions, RemoveVolumeOptions,
+};
 use godwit_dataplane::veth;
 use godwit_protocol::ContainerId;
 use tokio::sync::{Mutex, MutexGuard};
@@ -154,7 +156,8 @@ impl DockerRuntime {
             }
             Some(old) => record = Record { is_aside: record.is_aside, spec: record.spec, is_checked: true, ..old },
             None => {
-                let image = self.docker.inspect_image(&seen.image).await.unwrap_or_default();
+                let image =
+                    self.docker.inspect_image(&seen.image, None::<InspectImageOptions>).await.unwrap_or_default();
                 record.image_names = image.repo_tags.unwrap_or_default();
                 record.image_digests = image.repo_digests.unwrap_or_default();
             }
