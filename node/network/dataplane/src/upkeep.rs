@@ -46,7 +46,7 @@ pub(crate) fn nftables_generation() -> io::Result<u32> {
     // A `nlmsghdr` with its length, type and flags, and an empty `nfgenmsg`.
     let request = [&20_u32.to_ne_bytes()[..], &GET.to_ne_bytes(), &REQUEST.to_ne_bytes(), &[0; 12]].concat();
     let kernel = conntrack::connect()?;
-    kernel.set_non_blocking(true)?;
+    kernel.set_nonblocking(true)?;
     kernel.send(&request, 0)?;
     let (answer, _) = kernel.recv_from_full()?;
     // `NFTA_GEN_ID` is the first attribute.
