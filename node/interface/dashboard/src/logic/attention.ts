@@ -2,7 +2,6 @@
 
 import type { Container, Schemas, Site } from "../api/types";
 import { nameList, shortId } from "../format";
-import { groupBy } from "./grouping";
 import { waitingText } from "./state";
 
 type Problem = Schemas["ProblemView"];
@@ -29,7 +28,7 @@ export function problemsOf(containers: Container[], sites: Map<string, Pick<Site
     return { ...found, problem: `${one.name} at ${siteName(one.owner)} ${found.problem}`, container: one.container };
   });
   const unknown = containers.filter(({ state }) => state === "unknown");
-  const silent = [...groupBy(unknown, ({ owner }) => owner)].map(([site, its]): Problem => ({
+  const silent = [...Map.groupBy(unknown, ({ owner }) => owner)].map(([site, its]): Problem => ({
     severity: "warning",
     problem: `${siteName(site)} or its engine does not answer, so the state of ${nameList(its.map(({ name }) => name))} is unknown`,
     remedy: "`godwit health` at that site says why",

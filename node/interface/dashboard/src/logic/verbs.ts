@@ -1,7 +1,6 @@
 // The containers and fleets that an action on several of them, or on a whole project, concerns.
 
 import type { Container, Schemas } from "../api/types";
-import { groupBy } from "./grouping";
 
 type View = Schemas["ContainerView"];
 type Fleet = Schemas["FleetView"];
@@ -44,11 +43,10 @@ export interface Unit {
 }
 
 export function unitsOf(containers: View[]): Unit[] {
-  return [...groupBy(containers, (one) => one.group?.leader ?? one.container)].map(([id, members]) => ({
-    name: members.map(({ name }) => name).join(", "),
-    leader: members.find(({ container }) => container === id) ?? members[0],
-    members,
-  }));
+  return [...Map.groupBy(containers, (one) => one.group?.leader ?? one.container)].flatMap(([id, members]) => {
+    const leader = members.find(({ container }) => container === id) ?? members[0];
+    return leader ? { name: members.map(({ name }) => name).join(", "), leader, members } : [];
+  });
 }
 
 export function reasonToStay({ leader, members }: Unit): string | undefined {

@@ -5,7 +5,6 @@ import { Maximize, Minus, Plus } from "lucide-react";
 import { useLayoutEffect, useMemo, useRef, useState, type KeyboardEvent, type PointerEvent } from "react";
 import { sortedSites, useMesh } from "../api/live";
 import { Card } from "../components/layout";
-import { groupBy } from "../logic/grouping";
 import { Basemap } from "./Basemap";
 import {
   around,
@@ -144,7 +143,7 @@ function Picture({ layout, size }: { layout: Layout; size: Size }) {
   const radius = Math.max(5, Math.min(layout.spacing * (layout.spacing < 50 ? 0.36 : 0.28), projection ? 21 : 28));
   const hasOrbits = radius >= DETAIL.containers;
   const orbits = useMemo(
-    () => groupBy(hasOrbits ? mesh.containers.values() : [], ({ owner }) => owner),
+    () => Map.groupBy(hasOrbits ? mesh.containers.values() : [], ({ owner }) => owner),
     [hasOrbits, mesh.containers],
   );
   const here = points.get(mesh.site);

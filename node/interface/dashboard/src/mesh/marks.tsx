@@ -6,7 +6,6 @@ import type { Container, Handoff, Site, Vehicle } from "../api/types";
 import { isOpen, loadOf, SITE_TONES } from "../components/values";
 import { badgeOf } from "../logic/state";
 import { percent, plural } from "../format";
-import { groupBy } from "../logic/grouping";
 import { clip, routeText, siteName, spread } from "./labels";
 import { arc, around, type Point } from "./layout";
 
@@ -147,13 +146,16 @@ interface LabelsProps {
 export function HandoffLabels({ handoffs, sites, radius }: LabelsProps) {
   const pointOf = (id?: string | null) => sites.find(({ site }) => site.site === id)?.at;
   const openFirst = [...handoffs].sort((a, b) => Number(isOpen(b.state)) - Number(isOpen(a.state)));
-  const labels = [...groupBy(openFirst, ({ source, target }) => [source, target].join()).values()].flatMap((route) => {
-    const [first] = route;
-    const [from, to] = [pointOf(first.source), pointOf(first.target)];
-    if (!from || !to) return [];
-    const { x, y } = arc(from, to, radius + ARC_GAP).middle;
-    return { first, text: routeText([...new Set(route.map((one) => one.container_name))]), x, y: y - 12 };
-  });
+  const labels = [...Map.groupBy(openFirst, ({ source, target }) => [source, target].join()).values()].flatMap(
+    (route) => {
+      const [first] = route;
+      if (!first) return [];
+      const [from, to] = [pointOf(first.source), pointOf(first.target)];
+      if (!from || !to) return [];
+      const { x, y } = arc(from, to, radius + ARC_GAP).middle;
+      return { first, text: routeText([...new Set(route.map((one) => one.container_name))]), x, y: y - 12 };
+    },
+  );
   const names = sites.map(({ site, at }) => ({ text: clip(siteName(site)), x: at.x, y: at.y + radius + NAME_BELOW }));
   return spread(labels, radius >= DETAIL.name ? names : []).map(({ first, text, x, y }) => (
     <Link key={first.offer} asChild href={`/handoffs/${first.offer}`}>
