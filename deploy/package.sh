@@ -43,9 +43,9 @@ main() {
     esac
   done
   ((EUID == 0)) || die "run as root: the build uses debootstrap and chroot"
-  command -v cargo >/dev/null || die "cargo is missing: install Rust 1.89 or newer from https://rustup.rs"
+  command -v cargo >/dev/null || die "cargo is missing: install Rust 1.100 or newer from https://rustup.rs"
 
-  command -v npm >/dev/null || die "npm is missing: the dashboard needs Node.js 20.19 or newer from https://nodejs.org"
+  command -v npm >/dev/null || die "npm is missing: the dashboard needs Node.js 26 or newer from https://nodejs.org"
   install_missing curl debian-archive-keyring debootstrap jq
 
   cache=${GODWIT_CACHE:-/var/cache/godwit-build}/package

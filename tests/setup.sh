@@ -21,14 +21,9 @@ packages+=(pkgconf protobuf-c-compiler protobuf-compiler libprotobuf-dev libprot
   libnftables-dev libnl-3-dev libselinux1-dev uuid-dev xz-utils)
 install_missing "${packages[@]}"
 
-# Debian 13 has a Node.js that can build the dashboard; older releases do not.
-if ! command -v npm >/dev/null && dpkg --compare-versions "$(apt-cache policy nodejs | awk '/Candidate/ { print $2 }')" ge 20.19; then
-  say "setup: installing nodejs npm"
-  DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends nodejs npm >&2
-fi
-command -v npm >/dev/null || say "setup: the dashboard is not built without Node.js 20.19 or newer: https://nodejs.org"
+command -v npm >/dev/null || say "setup: the dashboard is not built without Node.js 26 or newer: https://nodejs.org"
 
-command -v cargo >/dev/null || die "cargo is missing: install Rust 1.89 or newer from https://rustup.rs"
+command -v cargo >/dev/null || die "cargo is missing: install Rust 1.100 or newer from https://rustup.rs"
 # Fails, too, if it is older than .config/nextest.toml asks for.
 cargo nextest show-config version >/dev/null 2>&1 || {
   say "setup: installing cargo-nextest"

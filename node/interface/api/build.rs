@@ -63,7 +63,7 @@ fn build(source: &Path, work: &Path, dist: &Path) -> io::Result<()> {
         Err(error) => {
             error.to_string().lines().for_each(|line| println!("cargo::warning={line}"));
             println!(
-                "cargo::warning=building without the dashboard, which needs Node.js 20.19 or newer with npm; in a \
+                "cargo::warning=building without the dashboard, which needs Node.js 26 or newer with npm; in a \
                  checkout, `touch node/interface/api/build.rs` tries again"
             );
         }

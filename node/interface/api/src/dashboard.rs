@@ -25,7 +25,7 @@ const HASHED: &str = "/assets/";
 
 const ABSENT: &str = "<!doctype html><html lang=en><meta charset=utf-8><meta name=color-scheme content='light dark'>\
     <title>Godwit</title><h1>This godwit was built without its dashboard</h1>\
-    <p>Install Node.js 20.19 or newer with npm, then install godwit again and restart it. In a checkout, run \
+    <p>Install Node.js 26 or newer with npm, then install godwit again and restart it. In a checkout, run \
     <code>touch node/interface/api/build.rs</code> before you build.<p>The command line and the API work without the dashboard.";
 
 /// Whether a request is for the dashboard and not for the API.
