@@ -5,7 +5,7 @@
 #
 # Everything is compiled in a Debian 12 root file system, so the result runs on Debian from 12 and on Ubuntu from 22.04,
 # whatever the host is. That root and the compiled dependencies stay in $GODWIT_CACHE (default
-# /var/cache/godwit-build). The host needs npm, and cargo to download the crates.
+# /var/cache/godwit-build). The host needs npm, and a Rust toolchain of rustup, which is mounted into the root.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 umask 022
@@ -21,9 +21,8 @@ die() {
 # shellcheck source=deploy/criu/lib.sh
 . deploy/criu/lib.sh
 
-# Debian 12's security archive has a current Rust, for every architecture, as rustc-web.
-TOOLS=("${CRIU_TOOLS[@]}" clang libclang-dev rustc-web cargo-web)
-LIBRARIES=("${CRIU_LIBRARIES[@]}" libstd-rust-web-dev libstdc++-12-dev)
+TOOLS=("${CRIU_TOOLS[@]}" clang libclang-dev)
+LIBRARIES=("${CRIU_LIBRARIES[@]}" libstdc++-12-dev)
 
 main() {
   host=$(dpkg --print-architecture) || die "dpkg is missing: build on Debian or Ubuntu"
@@ -43,8 +42,7 @@ main() {
     esac
   done
   ((EUID == 0)) || die "run as root: the build uses debootstrap and chroot"
-  command -v cargo >/dev/null || die "cargo is missing: install Rust 1.100 or newer from https://rustup.rs"
-
+  find_rust
   command -v npm >/dev/null || die "npm is missing: the dashboard needs Node.js 26 or newer from https://nodejs.org"
   install_missing curl debian-archive-keyring debootstrap jq
 
@@ -59,6 +57,19 @@ main() {
   cargo fetch --locked --quiet
   build_dashboard
   build
+}
+
+# Debian 12's own Rust is too old, so the root borrows the host's.
+find_rust() {
+  local machine=${arch/amd64/x86_64} triple
+  triple=${machine/arm64/aarch64}-unknown-linux-gnu
+  command -v cargo >/dev/null || die "cargo is missing: install Rust 1.100 or newer from https://rustup.rs"
+  sysroot=$(rustc --print sysroot)
+  # A distribution's Rust needs the host's libraries, and its bin would hide the root's compilers.
+  [[ $sysroot != /usr && -x $sysroot/bin/cargo ]] ||
+    die "the Rust in $sysroot cannot run in the build root: install Rust 1.100 or newer from https://rustup.rs"
+  compgen -G "$sysroot/lib/rustlib/$triple/lib/libstd-*.rlib" >/dev/null ||
+    die "Rust's standard library for $arch is missing: run \`rustup target add $triple\`"
 }
 
 # The build root has no network and no Node.js. An unchanged result keeps its dates, or cargo would compile godwit again.
@@ -101,6 +112,7 @@ build() {
   version=$(sed -n 's/^version = "\(.*\)"$/\1/p' Cargo.toml)
   # The commit's time makes a package of a later commit an upgrade.
   if committed=$(TZ=UTC git log -1 --format=%cd --date=format-local:%Y%m%d%H%M%S 2>/dev/null); then version+=+git$committed; fi
+  mkdir -p "$root/rust"
   # shellcheck disable=SC2016 # expanded by the inner shell
   unshare --mount --net -- sh -euc '
     mount -t proc proc "$0/proc"
@@ -108,9 +120,10 @@ build() {
     mount --bind target/package "$0/out"
     mount --bind "$1" "$0/work"
     mount --bind "$2" "$0/cargo/registry"
-    shift 2
-    exec chroot "$0" env -i PATH=/usr/sbin:/usr/bin LC_ALL=C.UTF-8 CARGO_HOME=/cargo bash /src/deploy/package/build.sh "$@"' \
-    "$root" "$cache/work" "${CARGO_HOME:-$HOME/.cargo}/registry" "$arch" "$version"
+    mount --bind -o ro "$3" "$0/rust"
+    shift 3
+    exec chroot "$0" env -i PATH=/rust/bin:/usr/sbin:/usr/bin LC_ALL=C.UTF-8 CARGO_HOME=/cargo bash /src/deploy/package/build.sh "$@"' \
+    "$root" "$cache/work" "${CARGO_HOME:-$HOME/.cargo}/registry" "$sysroot" "$arch" "$version"
   # shellcheck disable=SC2016 # a format of dpkg
   libnet=$(in_root "$root" dpkg-query -W -f '${source:Upstream-Version}' "libnet1-dev:$arch")
   for name in godwit godwit-client; do

@@ -82,9 +82,11 @@ choose_key() {
 sign() { gpg --quiet --local-user "$key" --digest-algo SHA512 --armor "$@"; }
 
 build_packages() {
-  local arch
+  local arch order=(arm64 amd64)
+  # The cross build comes first, so that a missing target of Rust does not wait for the other build.
+  [[ $(uname -m) != aarch64 ]] || order=(amd64 arm64)
   say "building for amd64 and arm64; the first time, each takes about an hour on two cores"
-  for arch in amd64 arm64; do "$home/package.sh" --arch "$arch" >/dev/null; done
+  for arch in "${order[@]}"; do "$home/package.sh" --arch "$arch" >/dev/null; done
   packages=$home/../target/package
 }
 

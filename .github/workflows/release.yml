@@ -13,7 +13,9 @@ jobs:
     runs-on: ubuntu-24.04
     strategy:
       matrix:
-        arch: [amd64, arm64]
+        include:
+          - {arch: amd64, target: x86_64-unknown-linux-gnu}
+          - {arch: arm64, target: aarch64-unknown-linux-gnu}
     steps:
       - uses: actions/checkout@v4
         with:
@@ -23,6 +25,10 @@ jobs:
       - uses: actions/setup-node@v4
         with:
           node-version: 26
+      - name: Install Rust
+        run: |
+          rustup toolchain install 1.100 --profile minimal --target ${{ matrix.target }}
+          rustup default 1.100
       - name: Build the packages
         run: sudo env "PATH=$PATH" "CARGO_HOME=$HOME/.cargo" "RUSTUP_HOME=$HOME/.rustup" deploy/package.sh --arch ${{ matrix.arch }}
       - uses: actions/upload-artifact@v4

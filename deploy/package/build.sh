@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# The part of deploy/package.sh that runs in the build root, without a network: /src is the checkout, /work the cache and
-# /out the result.
+# The part of deploy/package.sh that runs in the build root, without a network: /src is the checkout, /rust the host's
+# toolchain, /work the cache and /out the result.
 set -euo pipefail
 arch=$1 version=$2
 
