@@ -35,5 +35,5 @@ linters=${CARGO_TARGET_DIR:-target}/python-linters
 "$linters/bin/python" -c 'import mypy, ruff' 2>/dev/null || {
   say "setup: installing ruff and mypy in $linters"
   python3 -m venv --clear "$linters"
-  "$linters/bin/pip" install --quiet --no-compile ruff==0.17.8 mypy==2.5.0 >&2
+  "$linters/bin/pip" install --quiet --no-compile ruff==0.17.9 mypy==2.5.0 >&2
 }
