@@ -25,6 +25,8 @@ pub(crate) struct Wanted {
     pub(super) has_tunnel: bool,
     pub access: Option<Access>,
     pub ports: Option<PortTable>,
+    /// The interfaces that are named like Docker's bridges, but whose clients keep their addresses.
+    pub lan_bridges: BTreeSet<String>,
     /// The MAC address of the bridge.
     pub bridge: Option<[u8; 6]>,
     /// The host's name server, if it has one that containers can reach.
@@ -81,6 +83,7 @@ impl Wanted {
             has_tunnel: false,
             access: None,
             ports: None,
+            lan_bridges: BTreeSet::new(),
             bridge: None,
             name_server: None,
             arriving: None,
@@ -113,7 +116,7 @@ impl Wanted {
         }
         tables.extend(self.bridge.map(|own| setup::frames_table(range, own)));
         tables.extend(self.name_server.map(|upstream| resolver::fallback_table(range, upstream)));
-        tables.extend(self.ports.iter().flat_map(|ports| ports.render(range)));
+        tables.extend(self.ports.iter().flat_map(|ports| ports.render(range, &self.lan_bridges)));
         tables.extend(self.ports.iter().map(|ports| crate::relay::rules::table(range, ports)));
         tables.extend(self.detours.iter().flat_map(|detours| detour::tables(detours)));
         tables.extend(self.isolation.iter().flatten().cloned());

@@ -8,6 +8,7 @@
 //! Non-goal: IPv6. The [relay](crate::relay) serves the same rows there.
 
 pub mod flows;
+mod private_bridges;
 pub mod released;
 mod rules;
 #[cfg(test)]
@@ -89,7 +90,8 @@ impl Firewall {
     /// # Errors
     /// [`Error::Network`] if the kernel refuses the rules.
     pub async fn set_ports(&self, ports: PortTable) -> Result<(), Error> {
-        let updated = self.update(SECTION, |wanted| wanted.ports = Some(ports.clone())).await;
+        let wanted_now = (Some(ports.clone()), private_bridges::lookalikes());
+        let updated = self.update(SECTION, |wanted| (wanted.ports, wanted.lan_bridges) = wanted_now).await;
         if let Some(relay) = self.relay() {
             relay.set(&ports).await;
         }

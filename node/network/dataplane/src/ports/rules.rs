@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-use super::{PortTable, Row, SECTION, Server, released};
+use super::{PortTable, Row, SECTION, Server, private_bridges, released};
 use crate::detour::{spread, through_port};
 use crate::firewall::{Table, hook, mark};
 use crate::nft::set;
@@ -16,9 +16,10 @@ const LISTENERS_FIRST: &str = "socket wildcard { 0, 1 } accept\n";
 type Place = (Option<Ipv4Addr>, Protocol, u16);
 
 impl PortTable {
-    pub(crate) fn render(&self, range: Range) -> [Table; 2] {
+    pub(crate) fn render(&self, range: Range, lan_bridges: &BTreeSet<String>) -> [Table; 2] {
+        let body = |listeners_first| self.ports(range, lan_bridges, listeners_first);
         // Not every kernel looks up sockets for its firewall (NFT_SOCKET).
-        let ports = Table::new(format!("ip {SECTION}"), self.ports(range, LISTENERS_FIRST)).or(self.ports(range, ""));
+        let ports = Table::new(format!("ip {SECTION}"), body(LISTENERS_FIRST)).or(body(""));
         let stopped = Table::new("ip godwit-stopped", self.refusals());
         [
             ports.replacing(released::is_table),
@@ -40,13 +41,14 @@ impl PortTable {
         places
     }
 
-    fn ports(&self, range: Range, listeners_first: &str) -> String {
+    fn ports(&self, range: Range, lan_bridges: &BTreeSet<String>, listeners_first: &str) -> String {
         let places = self.places();
         if places.is_empty() {
             return String::new();
         }
         let on_loopback = places.keys().filter(|(_, protocol, port)| !self.proxied.contains(&(*protocol, *port)));
-        [translation(range, &places, listeners_first), self.sources(range), loopback(range, on_loopback)].concat()
+        [translation(range, &places, listeners_first), self.sources(range, lan_bridges), loopback(range, on_loopback)]
+            .concat()
     }
 
     /// The address under which containers see this site. A machine on its own may have none yet.
@@ -55,12 +57,14 @@ impl PortTable {
     }
 
     /// The rules that give this site's address to the clients whose replies would otherwise stay at the container's site.
-    fn sources(&self, range: Range) -> String {
+    fn sources(&self, range: Range, lan_bridges: &BTreeSet<String>) -> String {
         let source = self.source(range);
-        let clients = [format!("ip saddr {range}").as_str(), "ip saddr @sites", "fib saddr type local"]
+        let clients = [format!("ip saddr {range}"), "ip saddr @sites".to_owned(), "fib saddr type local".to_owned()]
+            .into_iter()
+            .chain(private_bridges::clients(lan_bridges))
             .map(|client| format!("{} ip daddr {range} {client} snat to {source}\n", through_port()));
         let sites = set("set", "sites", "ipv4_addr", self.sites.iter().filter(|site| site.is_ipv4()));
-        format!("{sites}chain sources {{\n{}\n{}}}\n", hook::PORT_SOURCES, clients.concat())
+        format!("{sites}chain sources {{\n{}\n{}}}\n", hook::PORT_SOURCES, String::from_iter(clients))
     }
 
     /// The rules that refuse a stopped container's clients. The reset for one that has come through the tunnel returns there.

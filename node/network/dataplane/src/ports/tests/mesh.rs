@@ -20,10 +20,13 @@ use crate::firewall::Access;
 use crate::ports::{PortTable, Row, flows};
 use crate::testing::{Namespace, RANGE, ip, runtime};
 use crate::tunnel::Tunnel;
-use crate::{BRIDGE, Firewall, NextHop, Routes, mac, outbound, relay, veth};
+use crate::{BRIDGE, Firewall, NextHop, Routes, mac, nft, outbound, relay, veth};
 
 /// The container that moves. It begins at the first site.
 pub const SERVER: Ipv4Addr = Ipv4Addr::new(10, 50, 0, 2);
+
+/// The interface of a site on the LAN. Its name begins like that of a bridge of Docker.
+const UPLINK: &str = "br-lan";
 
 /// Where a program runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,11 +37,14 @@ pub enum Place {
     Host(usize),
     /// The container that stays at a site, with 10.50.0.10 at the first.
     Neighbour(usize),
+    /// A container of the first site's Docker, which masquerades its network.
+    Docker,
     Server,
 }
 
 pub struct Mesh {
     lan: Namespace,
+    docker: Namespace,
     server: Namespace,
     sites: Vec<Site>,
     overlay: Arc<Mutex<Overlay>>,
@@ -84,7 +90,7 @@ impl Mesh {
                 }
             });
         }
-        Self { lan, server, sites, overlay }
+        Self { lan, docker: docker_container(&sites[0]), server, sites, overlay }
     }
 
     pub fn at<T: Send>(&self, place: Place, run: impl FnOnce() -> T + Send) -> T {
@@ -92,6 +98,7 @@ impl Mesh {
             Place::Lan => &self.lan,
             Place::Host(number) => &self.sites[number].host,
             Place::Neighbour(number) => &self.sites[number].neighbour,
+            Place::Docker => &self.docker,
             Place::Server => &self.server,
         };
         within(namespace, run)
@@ -137,10 +144,10 @@ impl Site {
     fn new(number: usize, lan: &Namespace, tunnel: &Tunnel) -> Self {
         let (host_namespace, container, run_dir) = (namespace(), namespace(), tempfile::tempdir().unwrap());
         let (routes, runtime) = within(&host_namespace, || {
-            ip(&format!("link add eth0 type veth peer name site{number} netns {}", lan.thread));
-            ip("link set eth0 up");
-            ip(&format!("addr add {}/24 dev eth0", host(number)));
-            ip(&format!("addr add 2001:db8::{}/64 dev eth0 nodad", number + 1));
+            ip(&format!("link add {UPLINK} type veth peer name site{number} netns {}", lan.thread));
+            ip(&format!("link set {UPLINK} up"));
+            ip(&format!("addr add {}/24 dev {UPLINK}", host(number)));
+            ip(&format!("addr add 2001:db8::{}/64 dev {UPLINK} nodad", number + 1));
             ip("route add default via 192.0.2.9");
             let runtime = runtime();
             let routes = runtime.block_on(async {
@@ -153,7 +160,7 @@ impl Site {
         });
         within(lan, || ip(&format!("link set site{number} master lan up")));
         await_link(lan, &format!("site{number}"), "state forwarding");
-        await_link(&host_namespace, "eth0", "state UP");
+        await_link(&host_namespace, UPLINK, "state UP");
         plug(&host_namespace, &container, "neighbour", neighbour(number));
         let rows = Mutex::default();
         Self { host: host_namespace, neighbour: container, routes, rows, runtime, _run_dir: run_dir }
@@ -228,6 +235,30 @@ fn within<T: Send>(namespace: &Namespace, run: impl FnOnce() -> T + Send) -> T {
         run()
     };
     thread::scope(|scope| scope.spawn(entered).join()).unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+}
+
+/// Gives a site a network with Docker's rules, and returns a container on it.
+fn docker_container(site: &Site) -> Namespace {
+    const DEVICE: &str = "br-0123456789ab";
+    let container = namespace();
+    within(&site.host, || {
+        ip(&format!("link add {DEVICE} up type veth peer name eth0 netns {}", container.thread));
+        ip(&format!("addr add 172.18.0.1/16 dev {DEVICE}"));
+        let rules = format!(
+            "table ip docker {{\n\
+             chain guard {{ type filter hook prerouting priority raw; ip daddr 172.18.0.2 iifname != {DEVICE} drop; }}\n\
+             chain leave {{ type nat hook postrouting priority srcnat; ip saddr 172.18.0.0/16 oifname != {DEVICE} masquerade; }}\n}}\n"
+        );
+        site.runtime.block_on(nft::apply(&rules)).unwrap();
+    });
+    within(&container, || {
+        ["link set eth0 up", "addr add 172.18.0.2/16 dev eth0", "route add default via 172.18.0.1"]
+            .into_iter()
+            .for_each(ip);
+    });
+    await_link(&site.host, DEVICE, "state UP");
+    await_link(&container, "eth0", "state UP");
+    container
 }
 
 fn plug(host: &Namespace, container: &Namespace, veth: &str, address: Ipv4Addr) {

@@ -20,7 +20,7 @@ const AFTER_SILENCE: [usize; 2] = [3, 4];
 #[derive(Clone, Copy, Debug)]
 struct Way(Place, &'static str, &'static str, &'static str);
 
-const WAYS: [Way; 13] = [
+const WAYS: [Way; 14] = [
     Way(Place::Lan, "0.0.0.0", "192.0.2.1:8080", "192.0.2.9"),
     Way(Place::Lan, "0.0.0.0", "192.0.2.2:8080", "192.0.2.9"),
     Way(Place::Lan, "198.51.100.7", "192.0.2.1:8080", "198.51.100.7"),
@@ -33,6 +33,7 @@ const WAYS: [Way; 13] = [
     Way(Place::Neighbour(0), "0.0.0.0", "10.50.0.1:8080", "192.0.2.1"),
     Way(Place::Neighbour(0), "0.0.0.0", "10.50.0.2:80", "10.50.0.10"),
     Way(Place::Neighbour(1), "0.0.0.0", "192.0.2.1:8080", "192.0.2.1"),
+    Way(Place::Docker, "0.0.0.0", "192.0.2.1:8080", "192.0.2.1"),
     Way(Place::Server, "0.0.0.0", "192.0.2.1:8080", "192.0.2.1"),
 ];
 
