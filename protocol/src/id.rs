@@ -102,51 +102,63 @@ macro_rules! identity {
 
 identity!(
     /// A mesh: the BLAKE3 hash of its genesis.
-    MeshId, 32
+    MeshId,
+    32
 );
 identity!(
     /// A site: its ed25519 public key, which is also its libp2p peer, its ledger signature and its validator key.
-    SiteId, 32
+    SiteId,
+    32
 );
 identity!(
     /// A client, for example a vehicle: its ed25519 public key.
-    ClientId, 32
+    ClientId,
+    32
 );
 identity!(
     /// An operator of a group of sites: its ed25519 public key.
-    OperatorId, 32
+    OperatorId,
+    32
 );
 identity!(
     /// A container in the whole mesh; an engine's own id for it is local to that engine.
-    ContainerId, 16
+    ContainerId,
+    16
 );
 identity!(
     /// An image: the SHA-256 digest of its configuration, as container engines name it.
-    ImageId, 32
+    ImageId,
+    32
 );
 identity!(
     /// A layer of an image: the SHA-256 digest of its uncompressed archive, as the image's configuration lists it.
-    LayerId, 32
+    LayerId,
+    32
 );
 identity!(
     /// A BLAKE3 hash.
-    Hash, 32
+    Hash,
+    32
 );
 identity!(
     /// A record of the ledger: the BLAKE3 hash of its canonical bytes without the signature.
-    RecordId, 32
+    RecordId,
+    32
 );
 identity!(
     /// An offer: the id of the record that made it.
-    OfferId, 32
+    OfferId,
+    32
 );
 identity!(
     /// A named profile: the BLAKE3 hash of its tenant and name.
-    ProfileId, 32
+    ProfileId,
+    32
 );
 identity!(
     /// A fleet, drawn at random. No live container has the same bytes.
-    FleetId, 16
+    FleetId,
+    16
 );
 
 /// BLAKE3 takes 16 KiB at once several times as fast as in small pieces: from so many on parts are put together first.

@@ -36,27 +36,33 @@ macro_rules! quantity {
 
 quantity!(
     /// A size in bytes.
-    Bytes(u64), " B"
+    Bytes(u64),
+    " B"
 );
 quantity!(
     /// Processor time in thousandths of one core.
-    MilliCpu(u32), " mCPU"
+    MilliCpu(u32),
+    " mCPU"
 );
 quantity!(
     /// A span of time in milliseconds.
-    Millis(u64), " ms"
+    Millis(u64),
+    " ms"
 );
 quantity!(
     /// A share in thousandths.
-    PerMille(u16), " ‰"
+    PerMille(u16),
+    " ‰"
 );
 quantity!(
     /// A received signal strength in dBm; larger is better.
-    Dbm(i16), " dBm"
+    Dbm(i16),
+    " dBm"
 );
 quantity!(
     /// How often a container's ownership has changed, plus one.
-    Epoch(u64), ""
+    Epoch(u64),
+    ""
 );
 
 impl PerMille {

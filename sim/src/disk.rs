@@ -49,7 +49,7 @@ impl Disk {
         let mut file = framing.header();
         file.extend(self.log.iter().flat_map(frame));
         let synced = file.len();
-        file.extend(self.unsynced.drain(..).collect::<Vec<_>>().iter().flat_map(frame));
+        file.extend(std::mem::take(&mut self.unsynced).iter().flat_map(frame));
         let full = file.len();
         file.truncate(synced + dice.index(full - synced + 1));
         match dice.index(3) {

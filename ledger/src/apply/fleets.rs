@@ -239,7 +239,7 @@ impl Work {
                 allowed().and(news(fleet.revision(*number).is_some_and(|its| !its.keepers.contains(author))))
             }
             FleetChange::Bid(_) => {
-                let bids = Some(&fleet.bidding.bids).filter(|_| fleet.bidding.is_open(self.at));
+                let bids = fleet.bidding.is_open(self.at).then_some(&fleet.bidding.bids);
                 let is_first = bids.is_none_or(|bids| bids.len() < MAX_SLOTS && !bids.contains_key(author));
                 allowed().and(news(is_first && fleet.vacancy().is_some()))
             }

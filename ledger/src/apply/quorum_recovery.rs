@@ -49,7 +49,7 @@ impl State {
             let winner = auction.winner().filter(|_| auction.phase == Phase::Ready);
             // The former validators may have ended the attempt, and the source have resumed its copy. A winner can have the
             // `Yield` before it has the block with its `Ready`.
-            let source = Some(auction.source).filter(|_| matches!(auction.phase, Phase::Awarded | Phase::Ready));
+            let source = matches!(auction.phase, Phase::Awarded | Phase::Ready).then_some(auction.source);
             // Unless operators have reclaimed it, they can have ended an early attempt only if no `Yield` exists, or the winner has
             // journaled its refusal.
             let source = source.filter(|_| self.early_attempt(id).is_none());

@@ -73,7 +73,7 @@ impl Mesh {
     /// A site's registration of container `n`. Under rules 5 it has a home, with a tenant of its own because all have one name.
     pub fn registration(&self, by: u8, n: u8) -> Message {
         let home = Home { site: site(by), mandate: None, tenant: Some(Text::clipped(&format!("tenant-{n}"))) };
-        let home = Some(home).filter(|_| self.state.distrusts_strangers());
+        let home = self.state.distrusts_strangers().then_some(home);
         Message::Register(register(n)).with_attributes(home.iter().fold(Attributes::default(), Attributes::with))
     }
 

@@ -201,7 +201,7 @@ async fn corrupting(times: u32) -> (Site, tempfile::TempDir, Result<Pulled, Pull
         let bytes = std::fs::read(root.join(file.path.as_str())).unwrap();
         let mut bytes = bytes.chunks(CHUNK as usize).nth(place.chunk as usize).unwrap().to_vec();
         let spoil = file.path.as_str() == "pages-1.img" && place.chunk == 7;
-        if spoil && left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)).is_ok() {
+        if spoil && left.try_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)).is_ok() {
             bytes[0] ^= 1;
         }
         Some(Answer::Chunk(place, bytes.into()))

@@ -268,7 +268,7 @@ impl Round<'_> {
             let meta = files::stat_at(&dir, OsStr::from_bytes(name));
             let Some(meta) = self.unless_gone("read", &child, meta)? else { continue };
             found.extend(self.look(&dir, OsStr::from_bytes(name), child, &meta)?);
-            let took = room.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |room| room.checked_sub(1));
+            let took = room.try_update(Ordering::Relaxed, Ordering::Relaxed, |room| room.checked_sub(1));
             took.map_err(|_| LayerError::TooMany(self.scanner.limits.entries))?;
         }
         Ok(found)

@@ -1,5 +1,7 @@
 //! A client's side of the network: a connection under the client's own key that carries only reports.
 
+#![expect(unreachable_code, reason = "the derived `NetworkBehaviour` wraps events that cannot occur")]
+
 use std::time::Duration;
 
 use ed25519_dalek::SigningKey;

@@ -189,7 +189,7 @@ async fn a_site_that_was_killed_and_is_back_is_heard() {
     admit_each_other(&[&back, &b]);
     // `b` closes the first new connection when it sees the restart, with any gossip on it. A site repeats its capacity.
     let announce = async {
-        for sequence in 1.. {
+        for sequence in 1..u64::MAX {
             publish(&back, Kind::Capacity, encode(&capacity(1, sequence)).unwrap()).await;
             tokio::time::sleep(Duration::from_millis(250)).await;
         }

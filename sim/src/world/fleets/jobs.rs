@@ -186,7 +186,7 @@ impl World {
     }
 
     fn trial_of(&self, at: usize, fleet: &Fleet, slot: &Slot, revision: u32, id: ContainerId) -> Option<Message> {
-        let host = Some(&self.hosts[at]).filter(|_| self.is_at_rest(at, &id))?;
+        let host = self.is_at_rest(at, &id).then_some(&self.hosts[at])?;
         let next = self.own_state(at)?.next_revision(&id, host.clock(self.now).after(Millis(30_000)))?;
         let next = Revision { attributes: fleet.member_attributes(slot, revision)?, restarts: true, ..next };
         Some(RevisionChange::Begin(Box::new(Signed::sign(&self.mesh, &host.key, next).ok()?.into_signed())).into())

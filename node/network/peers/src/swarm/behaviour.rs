@@ -1,5 +1,7 @@
 //! The libp2p behaviours of a site, and its connection limits.
 
+#![expect(unreachable_code, reason = "the derived `NetworkBehaviour` wraps events that cannot occur")]
+
 use libp2p::connection_limits::{self, ConnectionLimits};
 use libp2p::swarm::NetworkBehaviour;
 use libp2p::swarm::behaviour::toggle::Toggle;
