@@ -49,7 +49,7 @@ pub enum ConnectError {
         address: Multiaddr,
         /// Why.
         #[source]
-        source: DialError,
+        source: Box<DialError>,
     },
     /// Nobody answered in time.
     #[error("{0} did not answer in time")]
@@ -168,7 +168,7 @@ async fn drive(mut swarm: Swarm<Behaviour>, peer: PeerId, closing: CancellationT
 }
 
 async fn dial(swarm: &mut Swarm<Behaviour>, address: &Multiaddr) -> Result<PeerId, ConnectError> {
-    let failed = |source| ConnectError::Dial { address: address.clone(), source };
+    let failed = |source| ConnectError::Dial { address: address.clone(), source: Box::new(source) };
     let options = DialOpts::unknown_peer_id().address(address.clone()).build();
     let connection = options.connection_id();
     swarm.dial(options).map_err(failed)?;
