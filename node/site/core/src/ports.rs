@@ -95,6 +95,17 @@ impl PublishedPorts {
         !self.is_entry(port) && port.addresses.iter().all(IpAddr::is_loopback) && port.port.site != godwit_dns::PORT
     }
 
+    /// Whether a port answers at the container's owner at all of these addresses; none means every address. Its port in the
+    /// container is 0 if that is unknown.
+    pub fn covers(&self, port: &Port, addresses: &[IpAddr]) -> bool {
+        self.at(port).is_some_and(|its| {
+            let is_among = !addresses.is_empty() && addresses.iter().all(|address| its.addresses.contains(address));
+            [0, its.port.container].contains(&port.container)
+                && !self.is_entry(its)
+                && (its.addresses.is_empty() || is_among)
+        })
+    }
+
     /// The one of these ports that has the same port of the site.
     pub fn at(&self, port: &Port) -> Option<&PublishedPort> {
         self.ports.iter().find(|its| its.port.is_at(port))
@@ -192,4 +203,29 @@ pub fn are_recorded(attributes: &Attributes, deploy: &Deploy) -> bool {
     deploy.ports.is_empty()
         || (attributes.get(), attributes.get())
             == (Some(PublishedPorts::wanted_by(deploy)), PortHome::wanted_by(deploy))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+
+    use godwit_containers::Protocol;
+
+    use super::*;
+
+    #[test]
+    fn an_update_that_limits_a_port_no_longer_covers_its_wider_forward() {
+        let (port, loopback) = (Port { site: 5432, container: 5432, protocol: Protocol::Tcp }, Ipv4Addr::LOCALHOST.into());
+        let published = |addresses: &[IpAddr], entry_sites: &[&str]| PublishedPorts {
+            ports: List::first([PublishedPort { port, addresses: List::first(addresses.iter().copied()) }]),
+            entry_sites: List::first(entry_sites.iter().map(|name| Text::clipped(name))),
+        };
+        assert!(published(&[], &[]).covers(&port, &[]));
+        assert!(published(&[], &[]).covers(&port, &[loopback]));
+        assert!(published(&[loopback], &["lisbon"]).covers(&port, &[loopback]));
+
+        assert!(!published(&[loopback], &[]).covers(&port, &[]));
+        assert!(!published(&[], &["lisbon"]).covers(&port, &[]));
+        assert!(!published(&[], &[]).covers(&Port { container: 80, ..port }, &[]));
+    }
 }

@@ -1,5 +1,7 @@
 //! Tells the runtime whose containers it has, so that it keeps each published port for its tenant.
 
+use std::net::IpAddr;
+
 use godwit_config::storage::markers::Markers;
 use godwit_containers::containers::port_book::{PortOwner, PortOwners};
 use godwit_containers::{Port, Protocol};
@@ -41,11 +43,11 @@ impl PortOwners for LedgerPortOwners {
         state.container(&holder).is_some() || state.fleet(&FleetId(holder.0)).is_some()
     }
 
-    fn publishes(&self, container: ContainerId, port: &Port) -> bool {
+    fn publishes(&self, container: ContainerId, port: &Port, addresses: &[IpAddr]) -> bool {
         let state = self.ledger.borrow();
         // A first revision may lack the attribute, and have ports all the same.
         let Some(published) = PublishedPorts::of(&state, &container) else { return state.revision(&container) == 1 };
-        published.ports.iter().any(|its| its.port.is_at(port) && [0, its.port.container].contains(&port.container))
+        published.covers(port, addresses)
     }
 
     fn container_at(&self, address: Address) -> Option<ContainerId> {

@@ -184,13 +184,13 @@ impl PortBook {
         refusal.map_or(Ok(()), |(port, conflict)| Err(self.error(container, port, conflict)))
     }
 
-    /// Ends the claims that nothing else would: of ports that an update elsewhere has removed, and of lost standbys. Also tries
+    /// Ends the claims that nothing else would: of ports that an update elsewhere has removed or limited, and of lost standbys. Also tries
     /// the ports that wait.
     fn lapse(&self) {
         let is_checked = self.attached.get().is_some_and(|at| at.elapsed() > STANDBY_CHECK);
         self.change(|BookState { claims, owners, unconfirmed, .. }| {
             claims.end(|claim| match claim.reason {
-                Reason::Left => !owners.publishes(claim.holder, &claim.port),
+                Reason::Left => !owners.publishes(claim.holder, &claim.port, &claim.addresses),
                 Reason::Standby => is_checked && unconfirmed.contains(&claim.holder),
                 Reason::Here | Reason::Wanted => false,
             })

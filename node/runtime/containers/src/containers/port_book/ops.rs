@@ -34,8 +34,9 @@ pub trait PortOwners: Send + Sync {
     /// Whether the ledger has this container, or the fleet that it stands for.
     fn is_registered(&self, holder: ContainerId) -> bool;
 
-    /// Whether the revision in force may publish this port. Its port in the container is 0 if that is unknown.
-    fn publishes(&self, container: ContainerId, port: &Port) -> bool;
+    /// Whether the revision in force may publish this port at these addresses of its owner; none means all. Its port in the
+    /// container is 0 if that is unknown.
+    fn publishes(&self, container: ContainerId, port: &Port, addresses: &[IpAddr]) -> bool;
 
     /// The registered container with this address.
     fn container_at(&self, address: Address) -> Option<ContainerId>;

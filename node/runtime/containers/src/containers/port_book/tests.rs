@@ -36,7 +36,7 @@ impl PortOwners for Ledger {
         number < 200 && !self.removed.lock().contains(&number)
     }
 
-    fn publishes(&self, _: ContainerId, _: &Port) -> bool {
+    fn publishes(&self, _: ContainerId, _: &Port, _: &[IpAddr]) -> bool {
         true
     }
 
