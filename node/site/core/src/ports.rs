@@ -215,7 +215,8 @@ mod tests {
 
     #[test]
     fn an_update_that_limits_a_port_no_longer_covers_its_wider_forward() {
-        let (port, loopback) = (Port { site: 5432, container: 5432, protocol: Protocol::Tcp }, Ipv4Addr::LOCALHOST.into());
+        let (port, loopback) =
+            (Port { site: 5432, container: 5432, protocol: Protocol::Tcp }, Ipv4Addr::LOCALHOST.into());
         let published = |addresses: &[IpAddr], entry_sites: &[&str]| PublishedPorts {
             ports: List::first([PublishedPort { port, addresses: List::first(addresses.iter().copied()) }]),
             entry_sites: List::first(entry_sites.iter().map(|name| Text::clipped(name))),
