@@ -114,11 +114,11 @@ impl<'a> NodeReader<'a> {
             Some(other) => return Err(format!("the tag !{other} is unknown; quote a value that begins with `!`")),
         };
         let content = match event {
-            Event::Alias(id) => return Ok(Some(Rc::clone(self.anchors.get(&id).ok_or("an alias contains itself")?))),
-            Event::Scalar(text, ScalarStyle::Plain, ..) if !is_text => Content::Plain(text.into_owned()),
-            Event::Scalar(text, ..) => Content::Quoted(text.into_owned()),
-            Event::SequenceStart(..) => Content::Sequence(self.children(depth + 1)?),
-            Event::MappingStart(..) => Content::Mapping(self.entries(depth + 1)?),
+            Event::Alias { anchor_id: id, .. } => return Ok(Some(Rc::clone(self.anchors.get(&id).ok_or("an alias contains itself")?))),
+            Event::Scalar { value, style: ScalarStyle::Plain { .. }, .. } if !is_text => Content::Plain(value.into_owned()),
+            Event::Scalar { value, .. } => Content::Quoted(value.into_owned()),
+            Event::SequenceStart { .. } => Content::Sequence(self.children(depth + 1)?),
+            Event::MappingStart { .. } => Content::Mapping(self.entries(depth + 1)?),
             _ => return Ok(None),
         };
         let node = Rc::new(Node::new(content, tag));
@@ -137,7 +137,7 @@ impl<'a> NodeReader<'a> {
                 }
             })?;
             self.line = span.start.line();
-            if event.is_node() || matches!(event, Event::SequenceEnd | Event::MappingEnd) {
+            if event.is_node() || matches!(event, Event::SequenceEnd { .. } | Event::MappingEnd { .. }) {
                 return Ok(Some(event));
             }
         }
