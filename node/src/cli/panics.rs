@@ -46,7 +46,7 @@ mod tests {
     const PLACE: &str = "GODWIT_TEST_PANIC";
 
     fn panic_in(place: &str) {
-        let _fatal = Some(FatalPanics::arm()).filter(|_| place != "shutdown");
+        let _fatal = (place != "shutdown").then_some(FatalPanics::arm());
         let (runtime, bug): (_, fn()) = (tokio::runtime::Runtime::new().unwrap(), || panic!("a planted bug"));
         match place {
             "task" => drop(runtime.block_on(runtime.spawn(async move { bug() }))),

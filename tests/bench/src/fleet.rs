@@ -50,7 +50,10 @@ fn lose_a_site(mesh: &Mesh, entry: &Node) -> Result<()> {
         let power = scope.spawn(|| lost.power_off());
         let mut requests = Vec::new();
         while began.elapsed() < REPLACE_AFTER / 2 {
-            requests.push(scope.spawn(|| Some(began.elapsed()).filter(|_| port.answers_within(LOST).is_err())));
+            requests.push(scope.spawn(|| {
+                let asked = began.elapsed();
+                port.answers_within(LOST).is_err().then_some(asked)
+            }));
             thread::sleep(Duration::from_millis(100));
         }
         power.join().ok().context("cannot cut the power")??;

@@ -121,7 +121,12 @@ impl Draw {
     }
 
     fn some<'a>(&mut self, all: &[&'a str]) -> Vec<&'a str> {
-        all.iter().filter_map(|choices| Some(self.one(choices)).filter(|_| self.0.index(3) == 0)).collect()
+        all.iter()
+            .filter_map(|choices| {
+                let choice = self.one(choices);
+                (self.0.index(3) == 0).then_some(choice)
+            })
+            .collect()
     }
 
     /// No key is set three times in a chain of `extends`: Compose drops a value that repeats the grandparent's.

@@ -360,7 +360,7 @@ fn right(memory: &[[AtomicU32; 1024]], page: usize) -> bool {
 
 fn live(thread: usize, part: std::ops::Range<usize>, memory: &[[AtomicU32; 1024]], file: &File) {
     let (mut x, mut wrong, mut checked) = (thread as u64 + 1, 0_u64, 0_u64);
-    for round in 1_u64.. {
+    for round in 1..u64::MAX {
         x = x.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         let page = part.start + (x >> 33) as usize % part.len();
         wrong += u64::from(!right(memory, page));

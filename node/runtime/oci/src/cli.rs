@@ -16,7 +16,6 @@ use crate::restore::{Error, restore};
 use crate::{ANNOTATION, AWAITED, HANDOFF_LINK, anchor, baseline, cni, endpoint, fence, pod, remount};
 
 /// Runs the program with this process's arguments.
-#[must_use]
 pub fn main() -> ExitCode {
     if std::env::args_os().next().is_some_and(|program| Path::new(&program).ends_with(cni::PLUGIN)) {
         return cni::main();

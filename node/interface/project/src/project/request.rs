@@ -100,7 +100,7 @@ pub(super) fn former(old: Deployed, successor: &Deploy) -> Option<Deploy> {
         kind: view.kind,
         mode: Some(view.mode),
         shared_network: spec.shared_network == Some(true),
-        hostname: Some(spec.hostname).filter(|_| successor.hostname.is_some()),
+        hostname: successor.hostname.is_some().then_some(spec.hostname),
         ports: List::first(spec.ports),
         volumes: List::first(spec.volumes.iter().map(|path| Text::clipped(path))),
         command: List::default(),

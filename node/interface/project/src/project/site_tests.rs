@@ -15,7 +15,7 @@ pub(super) async fn resolve(api: &ApiClient, project: &mut Project) -> Result<()
     let sites = Sites::of(api).await?;
     for service in project.services.iter_mut().filter(|service| !service.site_tests.is_empty()) {
         let note = choose(service, &sites)?;
-        project.notes.extend(Some(note).filter(|_| !service.is_further_replica()));
+        project.notes.extend((!service.is_further_replica()).then_some(note));
     }
     Ok(())
 }

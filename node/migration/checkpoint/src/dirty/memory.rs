@@ -29,7 +29,7 @@ impl ScanRequest {
 
     /// Decodes a request. `None` if its `size` field belongs to another version of the structure.
     pub fn from_bytes(bytes: &[u8; Self::BYTES]) -> Option<Self> {
-        let mut words = bytes.chunks_exact(8).map(|word| u64::from_ne_bytes(word.try_into().unwrap_or_default()));
+        let mut words = bytes.as_chunks().0.iter().copied().map(u64::from_ne_bytes);
         let mut next = || words.next().unwrap_or_default();
         let scan = abi::Scan {
             size: next(),

@@ -102,7 +102,7 @@ impl WarmList {
     }
 
     pub fn index(&self) -> WarmIndex {
-        let hashes = self.0.chunks_exact(blake3::OUT_LEN).filter_map(|hash| blake3::Hash::from_slice(hash).ok());
+        let hashes = self.0.as_chunks().0.iter().copied().map(blake3::Hash::from_bytes);
         let mut transcript = blake3::Hasher::new();
         transcript.update(&self.0);
         WarmIndex { pages: hashes.zip(0..).collect(), transcript }

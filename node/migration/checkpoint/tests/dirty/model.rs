@@ -26,7 +26,7 @@ impl Model {
             for start in range.clone().step_by(CHUNK) {
                 let got = read(&[start..range.end.min(start + CHUNK as u64)], &mut buffer);
                 let addresses = got.into_iter().flat_map(|range| range.step_by(4096));
-                for (address, page) in addresses.zip(buffer.chunks_exact(4096)) {
+                for (address, page) in addresses.zip(buffer.as_chunks::<4096>().0) {
                     self.pages.insert(address, blake3::hash(page));
                 }
             }
@@ -44,8 +44,8 @@ impl Model {
         for range in private(pid) {
             let mut entries = vec![0; usize::try_from((range.end - range.start) / page_size() * 8).unwrap()];
             pagemap.read_exact_at(&mut entries, range.start / page_size() * 8).unwrap();
-            for (address, entry) in range.step_by(4096).zip(entries.chunks_exact(8)) {
-                let there = u64::from_ne_bytes(entry.try_into().unwrap()) >> 62 != 0;
+            for (address, entry) in range.step_by(4096).zip(entries.as_chunks().0) {
+                let there = u64::from_ne_bytes(*entry) >> 62 != 0;
                 let mut page = [0; 4096];
                 if there && mem.read_exact_at(&mut page, address).is_err() {
                     // Skip guard pages, which cannot be read.

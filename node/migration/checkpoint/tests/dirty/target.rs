@@ -186,10 +186,7 @@ impl Process {
         let count = |(start, end): (u64, u64)| {
             let mut entries = vec![0; usize::try_from((end - start) / 4096 * 8).unwrap()];
             pagemap.read_exact_at(&mut entries, start / 4096 * 8).unwrap();
-            entries
-                .chunks_exact(8)
-                .filter(|entry| u64::from_ne_bytes((*entry).try_into().unwrap()) >> 57 & 1 == 1)
-                .count()
+            entries.as_chunks().0.iter().filter(|entry| u64::from_ne_bytes(**entry) >> 57 & 1 == 1).count()
         };
         self.ranges("").into_iter().map(count).sum()
     }

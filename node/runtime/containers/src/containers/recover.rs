@@ -94,7 +94,7 @@ impl Containers {
         all(exited.iter().map(|member| self.leave_stopped(member))).await?;
         let resumed = if with_memory {
             // Only a backup gets another address, and it has one container.
-            self.resume_saved(&running, Some(former).filter(|_| members.len() == 1).as_slice()).await?
+            self.resume_saved(&running, (members.len() == 1).then_some(former).as_slice()).await?
         } else {
             let containers: Vec<_> = members.iter().map(|member| member.spec.deploy.container).collect();
             self.pod_runs().rewind(&containers).await?;

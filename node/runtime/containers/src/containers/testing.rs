@@ -117,7 +117,7 @@ implement_engine! {
     {
         async fn ids(&self, _: Option<ContainerId>) -> Result<Vec<(ContainerId, String)>, ErrorKind> {
             let only = (self.found.spec()?.deploy.container, self.found.id.clone());
-            Ok(Some(only).filter(|_| !self.is_gone).into_iter().collect())
+            Ok((!self.is_gone).then_some(only).into_iter().collect())
         }
 
         async fn inspect(&self, _: &str) -> Result<Container, ErrorKind> {

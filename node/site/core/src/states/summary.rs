@@ -83,7 +83,7 @@ impl States {
         let report = decode(bytes).ok().map(|Summarised { report, endings, ports }| {
             let endings = serde_json::from_slice(&endings).unwrap_or_default();
             // Only the ages of copies depend on the time, and every change of the table wakes its readers.
-            let summarised = Some(made).filter(|_| !report.copies.is_empty());
+            let summarised = (!report.copies.is_empty()).then_some(made);
             Arc::new(SiteReport { report, endings, ports: Arc::new(ports), summarised })
         });
         self.set(site, report);

@@ -98,7 +98,7 @@ const OTHER: &[&str] = &[
 
 pub const NO_TIME: &str = "the header has no time column: name it `time_ms`, `time_s` or `timestamp`";
 
-const DELIMITERS: [u8; 4] = [b'\t', b';', b',', b'|'];
+const DELIMITERS: [u8; 4] = *b"\t;,|";
 
 /// The indices of a table's columns.
 pub struct Columns {

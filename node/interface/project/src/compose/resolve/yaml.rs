@@ -114,8 +114,12 @@ impl<'a> NodeReader<'a> {
             Some(other) => return Err(format!("the tag !{other} is unknown; quote a value that begins with `!`")),
         };
         let content = match event {
-            Event::Alias { anchor_id: id, .. } => return Ok(Some(Rc::clone(self.anchors.get(&id).ok_or("an alias contains itself")?))),
-            Event::Scalar { value, style: ScalarStyle::Plain { .. }, .. } if !is_text => Content::Plain(value.into_owned()),
+            Event::Alias { anchor_id: id, .. } => {
+                return Ok(Some(Rc::clone(self.anchors.get(&id).ok_or("an alias contains itself")?)));
+            }
+            Event::Scalar { value, style: ScalarStyle::Plain { .. }, .. } if !is_text => {
+                Content::Plain(value.into_owned())
+            }
             Event::Scalar { value, .. } => Content::Quoted(value.into_owned()),
             Event::SequenceStart { .. } => Content::Sequence(self.children(depth + 1)?),
             Event::MappingStart { .. } => Content::Mapping(self.entries(depth + 1)?),

@@ -86,7 +86,7 @@ fn container(root: &Path, store: Store, id: &str, inspected: ContainerInspectRes
     };
     let volume = |mount: bollard::models::MountPoint| {
         let is_volume = mount.typ.as_deref() == Some("volume");
-        Some((mount.destination?, PathBuf::from(mount.source?))).filter(|_| is_volume)
+        is_volume.then_some((mount.destination?, PathBuf::from(mount.source?)))
     };
     let mut volumes: Vec<_> = inspected.mounts.unwrap_or_default().into_iter().filter_map(volume).collect();
     volumes.sort();

@@ -232,7 +232,7 @@ impl Engine for Runc {
         };
         let id = |directory: PathBuf| {
             let id = directory.file_name()?.to_str()?.to_owned();
-            Some((id.parse().ok()?, id)).filter(|_| directory.join(CONTAINER).exists())
+            directory.join(CONTAINER).exists().then_some((id.parse().ok()?, id))
         };
         Ok(found.into_iter().filter_map(id).collect())
     }
