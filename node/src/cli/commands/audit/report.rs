@@ -9,7 +9,7 @@ use godwit_ledger::custody::{Custody, CustodyTracker, Period};
 use godwit_options::clock::now;
 use godwit_project::terminal::output::table::{moment, or_dash, short, span};
 use godwit_protocol::{RecordId, Time};
-use maud::{DOCTYPE, Markup, PreEscaped, html};
+use maud::{DOCTYPE, Html, html};
 
 use super::AuditSummary;
 use super::chronicle::{Chronicle, Fact};
@@ -47,7 +47,7 @@ pub fn render(mesh: &str, summary: &AuditSummary, logs: &[CheckedLog], mut chron
                 meta name="viewport" content="width=device-width, initial-scale=1";
                 meta http-equiv="content-security-policy" content="default-src 'none'; style-src 'unsafe-inline'";
                 title { "Audit of " (mesh) }
-                style { (PreEscaped(include_str!("report.css"))) }
+                style { (Html::from_already_escaped_const(include_str!("report.css"))) }
             }
             body {
                 h1 { "Audit of the mesh " bdi { (mesh) } }
@@ -69,7 +69,7 @@ fn second(time: Time) -> String {
     moment(time).split('.').next().unwrap_or_default().to_owned()
 }
 
-fn table<const N: usize>(headings: [&str; N], rows: Vec<[String; N]>) -> Markup {
+fn table<const N: usize>(headings: [&str; N], rows: Vec<[String; N]>) -> Html {
     html! {
         @if rows.is_empty() { p.muted { "None in this period." } } @else {
             div.rows { table {
@@ -84,7 +84,7 @@ fn table<const N: usize>(headings: [&str; N], rows: Vec<[String; N]>) -> Markup 
     }
 }
 
-fn verified(summary: &AuditSummary, logs: &[CheckedLog], chronicle: &Chronicle) -> Markup {
+fn verified(summary: &AuditSummary, logs: &[CheckedLog], chronicle: &Chronicle) -> Html {
     let ledger = &summary.report;
     let given: BTreeSet<_> =
         logs.iter().filter(|log| log.height.is_some()).map(|log| chronicle.first_key(log.site)).collect();
@@ -140,7 +140,7 @@ fn fact_row(chronicle: &Chronicle, fact: &Fact, users: String) -> [String; 7] {
     ]
 }
 
-fn facts(chronicle: &Chronicle, facts: &[Fact]) -> Markup {
+fn facts(chronicle: &Chronicle, facts: &[Fact]) -> Html {
     table(
         FACTS,
         facts.iter().map(|fact| fact_row(chronicle, fact, chronicle.people(&fact.record).join(", "))).collect(),
@@ -160,7 +160,7 @@ fn caused(logs: &[CheckedLog], chronicle: &Chronicle) -> Vec<[String; 7]> {
     rows.collect()
 }
 
-fn moves(chronicle: &Chronicle) -> Markup {
+fn moves(chronicle: &Chronicle) -> Html {
     let mut moves: Vec<&Move> = chronicle.moves.values().collect();
     moves.sort_by_key(|one| one.opened_ms);
     let row = |one: &Move| {
@@ -196,7 +196,7 @@ fn containers(chronicle: &mut Chronicle) -> Vec<Custody> {
     all
 }
 
-fn custody(containers: &[Custody]) -> Markup {
+fn custody(containers: &[Custody]) -> Html {
     let row = |its: &Period| {
         let until = its.to.as_ref().map_or_else(|| "the last block".to_owned(), |to| second(to.time_ms));
         let site = format!("{} ({})", its.site_name, short(&its.site));
@@ -227,7 +227,7 @@ fn request(entry: &ActionView, chronicle: &Chronicle) -> String {
     actions::request(entry).split('/').map(named).collect::<Vec<_>>().join("/")
 }
 
-fn entries(logs: &[CheckedLog], chronicle: &Chronicle) -> Markup {
+fn entries(logs: &[CheckedLog], chronicle: &Chronicle) -> Html {
     let row = |entry: &ActionView| {
         let (status, subject) = (or_dash(entry.status.map(|status| status.to_string())), or_dash(entry.detail.clone()));
         [
