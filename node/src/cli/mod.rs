@@ -61,7 +61,6 @@ use godwit_project::terminal::output::Out;
 const SHUTDOWN_WAIT: Duration = Duration::from_secs(1);
 
 /// Parses the arguments, runs the command, prints what failed. Exit codes: 0, 1 for a failure, 2 for wrong usage.
-#[must_use]
 pub fn main() -> ExitCode {
     godwit_containers::systemd::watchdog::take_variables();
     let matches = Cli::command().get_matches();
