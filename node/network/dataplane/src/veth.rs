@@ -255,7 +255,8 @@ mod tests {
         at_site(async {
             let (container, enter) = namespace();
             ip(&format!("link add vethd up master {BRIDGE} type veth peer name eth0 netns {}", container.thread));
-            for step in ["address add 10.50.0.7/16 dev eth0", "link set eth0 up"] {
+            // 0.4.0 had Docker give each container the MAC address that goes with its address.
+            for step in ["address add 10.50.0.7/16 dev eth0", "link set eth0 address 02:42:0a:32:00:07 up"] {
                 assert_shows(&format!("{enter} ip {step}"), &[]);
             }
             plug_in(&container, &NetworkOptions::default()).await;
