@@ -16,6 +16,12 @@ const STAYS: [usize; 5] = [1, 0, 1, 2, 0];
 /// The stays before which some connections have been silent through all moves.
 const AFTER_SILENCE: [usize; 2] = [3, 4];
 
+/// The move that lasts until the relay has tried all of its ways, and its further duration.
+const LONG_MOVE: (usize, Duration) = (2, Duration::from_millis(600));
+
+/// The relay's further ways in one move: two for the client on the LAN, and one for that on loopback. It closes them unused.
+const SPARE_DIALS: usize = 3;
+
 /// A client's place and address, the address that it dials, and the one under which the server sees it.
 #[derive(Clone, Copy, Debug)]
 struct Way(Place, &'static str, &'static str, &'static str);
@@ -181,6 +187,7 @@ fn data_fin_and_reset_arrive_from_either_side_after_each_move() {
 fn busy_and_new_connections_lose_nothing_that_waits_in_a_move() {
     let scene = Scene::new();
     let busy = WAYS.map(|way| (way, scene.connect(way)));
+    let mut spare_dials = 0;
     for (stay, site) in STAYS.into_iter().enumerate() {
         let mut dialling = Vec::new();
         scene.mesh.move_to(site, || {
@@ -188,13 +195,23 @@ fn busy_and_new_connections_lose_nothing_that_waits_in_a_move() {
             let ways = WAYS.into_iter().filter(|way| way.0 != Place::Server);
             dialling.extend(ways.map(|way| (way, TcpStream::from(scene.dial(way, Type::STREAM)))));
             busy.iter().for_each(|(_, [client, _])| send(client, 1).unwrap());
+            if stay == LONG_MOVE.0 {
+                std::thread::sleep(LONG_MOVE.1);
+            }
         });
         for (way, client) in &dialling {
             check(&format!("{way:?} connects in move {stay}"), send(client, 1));
         }
-        for _ in &dialling {
-            let accepted = scene.listener.accept().and_then(|(server, _)| receive(&server, 1));
-            check(&format!("a connection from move {stay}"), accepted);
+        spare_dials += SPARE_DIALS;
+        let mut awaited = dialling.len();
+        while awaited > 0 {
+            let what = format!("a connection from move {stay}");
+            let (server, seen) = check(&what, scene.listener.accept());
+            if check(&what, (&server).read(&mut [0])) == 1 {
+                awaited -= 1;
+            } else {
+                spare_dials = spare_dials.checked_sub(1).unwrap_or_else(|| panic!("{what} is empty: {seen}"));
+            }
         }
         for (way, [client, server]) in &busy {
             let both_ways = |_| pass(client, server, 32 << 10).and_then(|()| pass(server, client, 32 << 10));
