@@ -5,13 +5,17 @@
 //! godwit-link NEAR FAR 5ms       creates both devices; the caller moves one away; exits when one is deleted
 //! ```
 
+use std::fs::File;
+use std::io::{Read, Write};
+use std::os::fd::AsRawFd;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail};
-use tun_rs::{DeviceBuilder, Layer, SyncDevice};
+use anyhow::{Context, Result, bail, ensure};
+use nix::errno::Errno;
+use nix::libc;
 
 /// The largest segment that the kernel hands over undivided, its headers and the kernel's notes on it.
 const FRAME_MAX: usize = 1 << 17;
@@ -29,7 +33,7 @@ fn main() -> Result<()> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let [near, far, delay] = arguments.as_slice() else { bail!("godwit-link NEAR FAR DELAY (as 5ms or 250us)") };
     let delay = parse(delay)?;
-    let [near, far] = [near, far].map(|name| device(name).map(Arc::new));
+    let [near, far] = [near, far].map(|name| device(name).map(Arc::new).with_context(|| format!("make the device {name}")));
     let (near, far) = (near?, far?);
     for (from, to) in [(Arc::clone(&near), Arc::clone(&far)), (far, near)] {
         let (sender, receiver) = sync_channel(ON_THE_WAY_MAX);
@@ -42,20 +46,30 @@ fn main() -> Result<()> {
 }
 
 /// The bytes that are read from it, the kernel's notes on checksums and segments before them, can be written to another.
-fn device(name: &str) -> Result<SyncDevice> {
-    let builder = DeviceBuilder::new().name(name).layer(Layer::L2).enable(false);
-    let builder = builder.with(|options| {
-        options.offload(true);
-    });
-    let device = builder.build_sync();
-    device.with_context(|| format!("make the device {name}"))
+#[allow(unsafe_code)] // tun-rs has no offload for a TAP device, and a frame for each segment would make the link the bottleneck.
+fn device(name: &str) -> Result<File> {
+    ensure!(name.len() < libc::IFNAMSIZ, "the name is too long");
+    let flags = i16::try_from(libc::IFF_TAP | libc::IFF_NO_PI | libc::IFF_VNET_HDR)?;
+    // A `struct ifreq`: the name, and then the flags.
+    let mut request = [0_u8; size_of::<libc::ifreq>()];
+    request[..name.len()].copy_from_slice(name.as_bytes());
+    request[libc::IFNAMSIZ..][..2].copy_from_slice(&flags.to_ne_bytes());
+    let device = File::options().read(true).write(true).open("/dev/net/tun")?;
+    // SAFETY: `TUNSETIFF` reads and writes one `ifreq`, and `request` has that size and outlives the call.
+    Errno::result(unsafe { libc::ioctl(device.as_raw_fd(), libc::TUNSETIFF, request.as_mut_ptr()) })?;
+    // SAFETY: the argument of `TUNSETOFFLOAD` is a number.
+    let offload = |kinds: libc::c_uint| unsafe { libc::ioctl(device.as_raw_fd(), libc::TUNSETOFFLOAD, libc::c_ulong::from(kinds)) };
+    let tcp = libc::TUN_F_CSUM | libc::TUN_F_TSO4 | libc::TUN_F_TSO6;
+    // A device takes batches of UDP datagrams only from Linux 6.2.
+    Errno::result(offload(tcp | libc::TUN_F_USO4 | libc::TUN_F_USO6)).or_else(|_| Errno::result(offload(tcp)))?;
+    Ok(device)
 }
 
 /// Until the device is deleted.
-fn take(from: &SyncDevice, delay: Duration, on_the_way: &SyncSender<Frame>) -> std::io::Error {
+fn take(mut from: &File, delay: Duration, on_the_way: &SyncSender<Frame>) -> std::io::Error {
     let mut buffer = vec![0; FRAME_MAX];
     loop {
-        match from.recv(&mut buffer) {
+        match from.read(&mut buffer) {
             Ok(length) => {
                 let frame = Frame { due: Instant::now() + delay, bytes: buffer[..length].to_vec() };
                 match on_the_way.try_send(frame) {
@@ -68,11 +82,11 @@ fn take(from: &SyncDevice, delay: Duration, on_the_way: &SyncSender<Frame>) -> s
     }
 }
 
-fn deliver(on_the_way: &Receiver<Frame>, to: &SyncDevice) {
+fn deliver(on_the_way: &Receiver<Frame>, mut to: &File) {
     for Frame { due, bytes } in on_the_way {
         thread::sleep(due.saturating_duration_since(Instant::now()));
         // A device that is down takes nothing, as an unplugged cable does; one that is gone ends its reader.
-        let _ = to.send(&bytes);
+        let _ = to.write(&bytes);
     }
 }
 
