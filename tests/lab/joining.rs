@@ -21,11 +21,12 @@ fn four_empty_sites_become_four_validators_and_move_a_container_without_a_file_c
     let lab = Lab::up(4, &[])?;
     let sites: Vec<Site> = (1..=4).map(|number| lab.site(number)).collect();
     let first = Node::in_lab(&sites[0]);
-    let started: Value =
-        serde_json::from_str(&sites[0].shell(&format!("godwit --json up --address {}", sites[0].address()))?)?;
+    // The workload's client is on the lab's backbone.
+    let options = |site: &Site| format!("--address {} --set routed_networks=10.99.0.254/32", site.address());
+    let started: Value = serde_json::from_str(&sites[0].shell(&format!("godwit --json up {}", options(&sites[0])))?)?;
     for site in &sites[1..] {
         let line = sites[0].shell("godwit invite")?;
-        site.shell(&format!("{} --address {}", line.trim(), site.address()))?;
+        site.shell(&format!("{} {}", line.trim(), options(site)))?;
     }
     sites[0].shell("godwit member promote --auto")?;
     ensure!(first.status()?.validators == 4, "{}", first.show(&["member", "pending", "--all"])?);

@@ -33,7 +33,8 @@ fn main() -> Result<()> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let [near, far, delay] = arguments.as_slice() else { bail!("godwit-link NEAR FAR DELAY (as 5ms or 250us)") };
     let delay = parse(delay)?;
-    let [near, far] = [near, far].map(|name| device(name).map(Arc::new).with_context(|| format!("make the device {name}")));
+    let [near, far] =
+        [near, far].map(|name| device(name).map(Arc::new).with_context(|| format!("make the device {name}")));
     let (near, far) = (near?, far?);
     for (from, to) in [(Arc::clone(&near), Arc::clone(&far)), (far, near)] {
         let (sender, receiver) = sync_channel(ON_THE_WAY_MAX);
@@ -58,7 +59,9 @@ fn device(name: &str) -> Result<File> {
     // SAFETY: `TUNSETIFF` reads and writes one `ifreq`, and `request` has that size and outlives the call.
     Errno::result(unsafe { libc::ioctl(device.as_raw_fd(), libc::TUNSETIFF, request.as_mut_ptr()) })?;
     // SAFETY: the argument of `TUNSETOFFLOAD` is a number.
-    let offload = |kinds: libc::c_uint| unsafe { libc::ioctl(device.as_raw_fd(), libc::TUNSETOFFLOAD, libc::c_ulong::from(kinds)) };
+    let offload = |kinds: libc::c_uint| unsafe {
+        libc::ioctl(device.as_raw_fd(), libc::TUNSETOFFLOAD, libc::c_ulong::from(kinds))
+    };
     let tcp = libc::TUN_F_CSUM | libc::TUN_F_TSO4 | libc::TUN_F_TSO6;
     // A device takes batches of UDP datagrams only from Linux 6.2.
     Errno::result(offload(tcp | libc::TUN_F_USO4 | libc::TUN_F_USO6)).or_else(|_| Errno::result(offload(tcp)))?;
