@@ -20,6 +20,10 @@ pub(crate) const SECTION: &str = "godwit-replies";
 /// The bit of a connection's mark which says that its replies take the tunnel.
 pub(super) const MARK: u32 = 0x0100_0000;
 
+/// The most connections in the set of [`stale_gateway`], and how long each stays there: conntrack's default for an idle connection.
+const STALE_MAX: usize = 16_384;
+const STALE_TIMEOUT: &str = "5d";
+
 /// Tailscale's bits of a packet's mark, and their value for what it forwards from the tailnet and then masquerades.
 const TAILSCALE: (u32, u32) = (0x00ff_0000, 0x0004_0000);
 
@@ -31,14 +35,30 @@ pub(crate) fn table(mesh: Range, family: &Family) -> Table {
     let forged = format!("iifname {} ip saddr {} drop\n", tunnel::DEVICE, mesh.gateway());
     let (Family { ip, range, .. }, (bits, forwarded)) = (family, TAILSCALE);
     let body = format!(
-        "{}chain keep-tailnet-sources {{\n{}\n\
+        "{}{}chain keep-tailnet-sources {{\n{}\n\
          {ip} daddr {range} meta mark & {bits} == {forwarded} iifname \"tailscale*\" meta mark set meta mark & {}\n}}\n",
+        stale_gateway(family),
         marking(family, if family.is_ipv6() { "" } else { &forged }),
         hook::BEFORE_SOURCE_NAT,
         !bits
     );
     Table::new(format!("{ip} {SECTION}"), body)
         .replacing(|former| ["ip godwit0", "ip6 godwit0", "inet godwit0"].contains(&former))
+}
+
+/// Notes the connections that enter at this site although its conntrack entry is stale, so that their replies leave here.
+///
+/// A client's route can lead through another site for a while, and then return. Conntrack has then missed segments of both sides, and
+/// calls all further ones invalid. The chain follows the rules of access, so only a network that may route to the range fills the set.
+fn stale_gateway(Family { ip, address, range }: &Family) -> String {
+    let devices = [tunnel::DEVICE, packet_buffer::DEVICE, outgoing::DEVICE, BRIDGE].join(", ");
+    format!(
+        "set enters-here {{ type {address} . inet_service . {address} . inet_service; flags dynamic, timeout; size {STALE_MAX}; }}\n\
+         chain note-stale-connections {{\n{}\n\
+         ct state invalid iifname != {{ {devices} }} {ip} daddr {range} tcp flags & (fin | rst) == 0 \
+         update @enters-here {{ {ip} daddr . tcp dport . {ip} saddr . tcp sport timeout {STALE_TIMEOUT} }}\n}}\n",
+        hook::BEFORE_IPTABLES_FORWARD
+    )
 }
 
 /// The rules that choose the packets for the tunnel.
@@ -61,6 +81,7 @@ fn marking(Family { ip, range, .. }: &Family, forged: &str) -> String {
     format!(
         "chain unknown-connection {{\n\
          tcp flags & (syn | ack) == syn return\nct state new tcp flags & rst != 0 return\nfib daddr type local return\n\
+         ct state invalid {ip} saddr . tcp sport . {ip} daddr . tcp dport @enters-here return\n\
          {has_returned} ct mark set ct mark & {unmarked}\n{has_returned} return\n\
          {mark}\n{keep}\n}}\n\
          chain mark-replies {{\n{header}\n{forged}\

@@ -1,7 +1,7 @@
 //! Tests of the rules as a whole. They need root, and run in network namespaces of their own.
 
-use std::io::Write;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
+use std::io::{Read, Write};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::process::{Command, Stdio};
 
 use godwit_protocol::Address;
@@ -151,6 +151,37 @@ fn nobody_outside_passes_for_a_container() {
             forged.send_to(b"x", to).unwrap();
         }
         forger.asks(container.address(), &container);
+    });
+}
+
+#[test]
+fn a_connection_outlasts_a_time_in_which_its_client_used_another_gateway() {
+    at_site(Access { routed: vec!["192.0.2.0/24".parse().unwrap()], node: None }, |runtime, firewall| {
+        let (client, far) = (Machine::at("c0", "192.0.2."), Machine::behind_tunnel(runtime, firewall, "198.51.100."));
+        in_namespace_of(&far.namespace, &format!("addr add {CONTAINER}/32 dev eth0"));
+        ip(&format!("route add {CONTAINER} dev {}", tunnel::DEVICE));
+        ip(&format!(
+            "link add other netns {} type veth peer name other netns {}",
+            client.namespace.thread, far.namespace.thread
+        ));
+        let listener = inside(&far.namespace, || TcpListener::bind((CONTAINER, 80)).unwrap()).join().unwrap();
+        let asking = inside(&client.namespace, || TcpStream::connect((CONTAINER, 80)).unwrap()).join().unwrap();
+        let answering = listener.accept().unwrap().0;
+        let exchange = || {
+            for (mut from, mut to) in [(&asking, &answering), (&answering, &asking)] {
+                to.set_read_timeout(client.socket.read_timeout().unwrap()).unwrap();
+                from.write_all(b"?").unwrap();
+                to.read_exact(&mut [0]).expect("the byte arrives");
+            }
+        };
+        exchange();
+        for verb in ["add", "del"] {
+            for (machine, peer) in [(&client, CONTAINER.into()), (&far, client.address().ip())] {
+                in_namespace_of(&machine.namespace, "link set other up");
+                in_namespace_of(&machine.namespace, &format!("route {verb} {peer} dev other"));
+            }
+            exchange();
+        }
     });
 }
 
