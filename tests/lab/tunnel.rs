@@ -22,7 +22,8 @@ const CROSSED: &str = r#"bytes() { set -- $(grep -w eth0 /proc/net/dev | tr : ' 
 #[test]
 #[ignore = "a measurement, to be run by hand with --release and --nocapture"]
 fn measure_the_tunnel() -> Result<()> {
-    let mesh = Mesh::in_lab(2, &[], &Settings::usual())?;
+    // With a warm copy, the move back would send almost nothing.
+    let mesh = Mesh::in_lab(2, &[], &Settings::usual().with("warm_budget", 0))?;
     let (server, client) = (mesh.node(1).site(), mesh.node(2).site());
     server.lab().add(&["iperf3", "wireguard-tools", "wireguard-go/sid"])?;
     join_by_wireguard([server, client])?;
