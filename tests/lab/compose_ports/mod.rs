@@ -4,11 +4,11 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result, anyhow, ensure};
-use godwit_tests::Mesh;
 use godwit_tests::application::{self, cases, import};
 use godwit_tests::artifacts::{self, run};
 use godwit_tests::genesis::Settings;
 use godwit_tests::wait::LONG;
+use godwit_tests::{Lab, Mesh, Node};
 use serde_json::{Value, json};
 
 use crate::alone::says;
@@ -73,7 +73,10 @@ fn expected(asker: Asker, server: &str, is_docker: bool) -> Vec<Target> {
 
 #[test]
 fn ports_answer_as_with_compose_also_after_a_move_and_a_reboot() -> Result<()> {
-    let mesh = Mesh::joined_in_lab(&[], &[Settings::default(), Settings::default()])?;
+    let lab = Lab::up(2, &[])?;
+    let node = |number| Node::in_lab(&lab.site(number)).without_routed_networks();
+    let mut mesh = Mesh::up(node(1), &Settings::default())?;
+    mesh.join(node(2), &[], &Settings::default())?;
     scenario(&mesh).map_err(|why| mesh.explained(why))
 }
 
