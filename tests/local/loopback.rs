@@ -198,6 +198,7 @@ fn the_example_configuration_is_what_the_program_prints() -> Result<()> {
 fn the_systemd_unit_has_no_key_that_may_keep_containers_from_leaving() -> Result<()> {
     let harmless = [
         "Type",
+        "Environment",
         "ExecStartPre",
         "ExecStart",
         "Restart",
