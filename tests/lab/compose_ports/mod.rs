@@ -1,5 +1,6 @@
 //! A project's ports answer at the same addresses under Docker Compose and under Godwit with default settings, wherever it runs.
 
+use std::net::TcpListener;
 use std::path::Path;
 use std::process::Command;
 
@@ -7,6 +8,7 @@ use anyhow::{Context, Result, anyhow, ensure};
 use godwit_tests::application::{self, cases, import};
 use godwit_tests::artifacts::{self, run};
 use godwit_tests::genesis::Settings;
+use godwit_tests::vehicle::open_in;
 use godwit_tests::wait::LONG;
 use godwit_tests::{Lab, Mesh, Node};
 use serde_json::{Value, json};
@@ -114,8 +116,18 @@ fn scenario(mesh: &Mesh) -> Result<()> {
     ensure!(revised["restarts"] == false, "{revised}");
     check("cd /root/front; godwit apply", "unchanged")?;
     ports_are(mesh, "s2", &["s2"]).context("at their new home")?;
+    a_program_of_the_host_keeps_its_port(home)?;
     check(rival, "")?;
     says(other, "! godwit migrate front-web --to s1", "rival has the port 8080/tcp at s1").map(drop)
+}
+
+/// The container runs at s2, which is also the home of its ports.
+fn a_program_of_the_host_keeps_its_port(first: &Node) -> Result<()> {
+    let namespace = format!("/proc/{}/ns/net", first.site().init()?);
+    let _program = open_in(Path::new(&namespace), || TcpListener::bind("0.0.0.0:8080"))?;
+    says(first, "! godwit migrate front-web --to s1", "free that port at s1")?;
+    says(first, "! godwit update front-web --port-home s1", "8080/tcp closed at s1: a program of the host has")?;
+    says(first, "godwit update front-web --port-home s2", "").map(drop)
 }
 
 /// Kills the relay at the end, so the next comparison shows that the daemon replaces it.

@@ -52,6 +52,12 @@ pub fn complete_revised(mut revised: Revised) -> Revised {
     revised
 }
 
+/// Whether an offer has ended, for this reason, because something has one of the container's ports at the target.
+#[must_use]
+pub fn is_port_taken(ended: &str) -> bool {
+    ended.contains("is already used on this site")
+}
+
 /// Whether a site has declined an offer because its processor has other registers than the container's programs expect.
 #[must_use]
 pub fn is_register_misfit(reason: &Reason) -> bool {

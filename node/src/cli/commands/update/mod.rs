@@ -2,6 +2,7 @@
 
 mod authors;
 pub mod history;
+mod port_home;
 mod revision_args;
 
 use clap::{ArgGroup, Args};
@@ -89,6 +90,7 @@ pub async fn update(api: &ApiClient, args: UpdateArgs, out: Out) -> Result<(), C
         constraints: args.constraints.into(),
     };
     let (name, options) = (&args.container, args.policy.options());
+    let port_home = args.revision.port_home().cloned();
     let request =
         args.revision.request()?.map(|request| Revise { dry_run: args.dry_run, timeout_ms: args.timeout, ..request });
     if let Some(fleet) = fleets::named(api, name).await? {
@@ -109,6 +111,9 @@ pub async fn update(api: &ApiClient, args: UpdateArgs, out: Out) -> Result<(), C
     let revised = revise(api, name, "revisions", &request, out).await?;
     report(name, &revised, out)?;
     note_if_pending(api, &revised, out).await;
+    if let (Some(home), RevisionOutcome::Updated | RevisionOutcome::Unchanged) = (port_home, revised.outcome) {
+        port_home::await_open(api, revised.container, &home).await?;
+    }
     Ok(())
 }
 

@@ -156,6 +156,10 @@ struct LiveArgs {
 }
 
 impl RevisionArgs {
+    pub const fn port_home(&self) -> Option<&String> {
+        self.live.port_home.as_ref()
+    }
+
     /// The request; none if no flag is given.
     pub fn request(self) -> Result<Option<Revise>, CliError> {
         let mut published = Deploy::new(Text::default(), MilliCpu(0), Bytes(0), Millis(0));
