@@ -28,9 +28,10 @@ pub fn install_release(nodes: &[Node]) -> Result<()> {
     nodes.iter().try_for_each(|node| node.site().shell(link).map(drop))
 }
 
+/// Replaces the programs in place, as a package does: `godwit up` has registered the runtime with Docker by that path.
 pub fn install_this_release(mesh: &Mesh, node: &Node) -> Result<()> {
     node.stop()?;
-    node.site().shell("ln -sf /opt/godwit/godwit /opt/godwit/godwit-runtime /usr/local/bin/")?;
+    node.site().shell("ln -sf /opt/godwit/godwit /opt/godwit/godwit-runtime /srv/release/")?;
     node.start()?;
     await_return(mesh, node)
 }
