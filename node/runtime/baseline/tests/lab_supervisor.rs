@@ -148,7 +148,8 @@ impl Probe {
 
 impl Drop for Probe {
     fn drop(&mut self) {
-        for log in [self.path("errors"), self.supervisor.join("log")] {
+        let restore_log = std::thread::panicking().then(|| self.path("restore.log"));
+        for log in [self.path("errors"), self.supervisor.join("log")].into_iter().chain(restore_log) {
             eprint!("{}", fs::read_to_string(log).unwrap_or_default());
         }
         let parent = self.parent.try_wait().unwrap().is_none().then(|| self.parent.id());
