@@ -83,8 +83,11 @@ fn unneeded(site: &ChaosSite, lines: &[Line]) -> Result<()> {
         let is_standby = |line: &Line| line.protection.iter().any(|it| it.standby_name.as_ref() == Some(name));
         let is_here =
             |line: &Line| if path.contains("/standby/") { is_standby(line) } else { line.owner_name == *name };
+        // A site's relay also serves the ports of containers that run elsewhere.
+        let is_relay = path.ends_with("/relay.sock") && !lines.is_empty();
         // The kernel lists the API's socket under the temporary name that it was bound to.
-        path.starts_with(&site.node.socket())
+        is_relay
+            || path.starts_with(&site.node.socket())
             || lines.iter().any(|line| path.contains(&line.container) && is_here(line))
     };
     let (named, listeners) = (host.shell(NAMED)?, host.shell(LISTENERS)?);
