@@ -186,6 +186,33 @@ fn a_connection_outlasts_a_time_in_which_its_client_used_another_gateway() {
 }
 
 #[test]
+fn a_reply_that_the_last_site_sends_back_leaves_at_the_clients_gateway() {
+    at_site(Access { routed: vec!["192.0.2.0/24".parse().unwrap()], node: None }, |runtime, firewall| {
+        let (client, container) = (Machine::at("c0", "192.0.2."), Machine::container(false));
+        let last_site = Machine::behind_tunnel(runtime, firewall, "198.51.100.");
+        let (asker, server) = (client.address(), container.address());
+        let pass_on = |from: SocketAddr, to: SocketAddr| {
+            in_namespace_of(&last_site.namespace, &format!("addr add {}/32 dev eth0", from.ip()));
+            inside(&last_site.namespace, move || UdpSocket::bind(from)?.send_to(b"?", to)).join().unwrap().unwrap();
+        };
+        let receives = |machine: &Machine| machine.socket.recv(&mut [0]).map(drop);
+        client.socket.send_to(b"?", server).unwrap();
+        receives(&container).unwrap();
+        container.socket.send_to(b"!", asker).unwrap();
+        receives(&client).unwrap();
+
+        // The container has returned. Its last site sends on a question that it has held, and then gets the answer.
+        pass_on(asker, server);
+        receives(&container).expect("the held question arrives");
+        in_namespace_of(&last_site.namespace, &format!("addr del {}/32 dev eth0", asker.ip()));
+        pass_on(server, asker);
+        receives(&client).expect("the answer that has come back arrives");
+        container.socket.send_to(b"!", asker).unwrap();
+        receives(&client).expect("the next answer arrives");
+    });
+}
+
+#[test]
 fn the_pods_of_a_node_reach_containers_with_the_sites_address() {
     let node = Ipv4Addr::new(192, 0, 2, 1);
     at_site(Access { routed: Vec::new(), node: Some(node) }, move |_, _| {
