@@ -20,6 +20,9 @@ pub(crate) const SECTION: &str = "godwit-replies";
 /// The bit of a connection's mark which says that its replies take the tunnel.
 pub(super) const MARK: u32 = 0x0100_0000;
 
+/// The bit of a connection's mark which says that it entered at this site before it came through the tunnel.
+const ENTERED_HERE: u32 = 0x0200_0000;
+
 /// The most connections in the set of [`stale_gateway`], and how long each stays there: conntrack's default for an idle connection.
 const STALE_MAX: usize = 16_384;
 const STALE_TIMEOUT: &str = "5d";
@@ -67,13 +70,16 @@ fn stale_gateway(Family { ip, address, range }: &Family) -> String {
 /// by a packet that has [come back](super::returned). A packet from the tunnel gets the mark of its reply, because a reverse path
 /// filter looks up that reply's route with it.
 ///
+/// A packet that a returned container's last site has held marks a connection that enters here. That site sends the reply back,
+/// which clears the mark again.
+///
 /// A container's segment belongs to a connection that enters at another site if conntrack has no entry for it, or only a stale one.
 /// That holds for a FIN or RST too, which begins no entry. A new RST answers a challenge ACK, in a handshake that has begun here.
 ///
 /// A flow keeps the state `new` until its peer answers, which may be never. Only a flow's first packet has an unconfirmed entry.
 fn marking(Family { ip, range, .. }: &Family, forged: &str) -> String {
     let (tunnel, hold, out) = (tunnel::DEVICE, packet_buffer::DEVICE, outgoing::DEVICE);
-    let settled = MARK | relay::rules::MARK;
+    let (settled, diverted) = (MARK | relay::rules::MARK, MARK | ENTERED_HERE);
     let (header, foreign, unmarked) = (hook::MARK_REPLIES, !mark::ROUTING, !MARK);
     let (mark, keep) = (format!("meta mark set meta mark | {}", mark::REPLY), format!("ct mark set ct mark | {MARK}"));
     let (from_client, has_returned) =
@@ -88,9 +94,10 @@ fn marking(Family { ip, range, .. }: &Family, forged: &str) -> String {
          {ip} daddr {range} meta mark set meta mark & {foreign}\n\
          {from_client} {ip} daddr {range} {mark}\n\
          {from_client} ct status & confirmed == 0 {keep}\n\
-         {from_client} ct mark & {settled} == 0 fib saddr type != local {keep}\n\
+         {from_client} ct mark & {settled} == 0 fib saddr type != local ct mark set ct mark | {diverted}\n\
          iifname != {{ {tunnel}, {hold}, {out}, {BRIDGE} }} {ip} daddr {range} ct mark & {MARK} != 0 ct mark set ct mark ^ {MARK}\n\
          {ip} daddr {range} accept\n\
+         ct mark & {ENTERED_HERE} != 0 {has_returned} ct mark set ct mark & {unmarked}\n\
          ct state new,invalid meta l4proto tcp iifname {{ {BRIDGE}, {out}, {tunnel} }} {ip} saddr {range} \
          jump unknown-connection\n\
          ct mark & {MARK} != 0 {mark}\n\
