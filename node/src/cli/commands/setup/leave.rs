@@ -11,6 +11,7 @@ use godwit_config::storage::layout::DRAINED;
 use godwit_config::storage::operator;
 use godwit_config::{Config, DEFAULT_FILE};
 use godwit_daemon_core::stop_signals::StopSignals;
+use godwit_os::deadline::scaled;
 use godwit_project::client::ApiClient;
 use godwit_project::deployment::ports;
 use godwit_project::terminal::error::CliError;
@@ -25,6 +26,9 @@ use tokio_util::sync::CancellationToken;
 use super::{departure, service};
 use crate::cli::draining::{DrainProgress, POLL, Remaining, copies_at, request};
 use crate::cli::{drained_volumes, proposals};
+
+/// The longest interval between a site's announcements, and the time until this site shows what it has heard.
+const ANNOUNCEMENT_WAIT: Duration = Duration::from_secs(12);
 
 /// Arguments of `godwit leave`.
 #[derive(Args, Debug)]
@@ -67,6 +71,7 @@ pub async fn leave(args: &LeaveArgs, file: Option<&Path>, out: Out) -> Result<()
         return Err(stays("protected containers need validators that survive a loss".to_owned(), &remedy));
     }
     if status.role.is_some() {
+        await_archive(&api, &config, out).await?;
         check_last_copies(&api, &config, args).await?;
         let (api, mut interrupt) = (api.retrying(), Interrupt::listen()?);
         let left = async {
@@ -96,6 +101,27 @@ pub async fn leave(args: &LeaveArgs, file: Option<&Path>, out: Out) -> Result<()
     out.done(&format!("this site has left the mesh {}, and has stopped", status.mesh_name))
 }
 
+/// Gives the other validators time to announce that they are archives, as one does that has just got its seat.
+async fn await_archive(api: &ApiClient, config: &Config, out: Out) -> Result<(), CliError> {
+    let end = Instant::now() + scaled(ANNOUNCEMENT_WAIT);
+    for round in 0.. {
+        let status: StatusView = api.get(&["v1", "status"], &[]).await?;
+        let has_other_validators = status.validators > u32::from(status.role == Some(Role::Validator));
+        if !is_last_archive(&status, config) || !has_other_validators || Instant::now() > end {
+            break;
+        }
+        if round == 0 {
+            out.remark("waiting for another validator to announce that it keeps the ledger's history");
+        }
+        sleep(POLL).await;
+    }
+    Ok(())
+}
+
+fn is_last_archive(status: &StatusView, config: &Config) -> bool {
+    config.expect_archive && status.archives == [status.name.as_str()]
+}
+
 /// Refuses while the site has data that no drain moves, and that no other site is known to have. Names all of it at once.
 async fn check_last_copies(api: &ApiClient, config: &Config, args: &LeaveArgs) -> Result<(), CliError> {
     let status: StatusView = api.get(&["v1", "status"], &[]).await?;
@@ -105,7 +131,7 @@ async fn check_last_copies(api: &ApiClient, config: &Config, args: &LeaveArgs) -
         let remedy = format!("copy {} to a site that stays, restart that site, and add `--key-copied`", key.display());
         found.push(("the operator key", remedy));
     }
-    if config.expect_archive && status.archives == [status.name] {
+    if is_last_archive(&status, config) {
         let remedy = "add an archive, by joining a site with `retain = \"all\"` or by `godwit follow`, and let it catch up; \
                       if the history is not needed, set `expect_archive = false` and restart this site";
         found.push(("the last archive of the ledger's history", remedy.to_owned()));
