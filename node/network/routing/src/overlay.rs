@@ -14,6 +14,8 @@
 //!
 //! Invariant: through this site a member can send only packets to or from a container of the mesh, and none to this
 //! site's own address in the containers' range.
+//! Invariant: a reply leaves outside the tunnel only for a network that routes to the range through this site. Any other client may
+//! have reached its gateway through a VPN.
 //! Invariant: a packet whose source is a container or a vehicle is accepted only from a site at which that sender has been, or
 //! from a former site of the destination container, which forwards packets. Both sites of an early handoff count.
 //!
@@ -30,11 +32,12 @@ mod tests;
 use std::collections::{HashMap, HashSet};
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
 
+use godwit_config::Config;
 use godwit_containers::Range;
+use godwit_dataplane::firewall::IpNet;
 use godwit_dataplane::outbound::{Echo, Flow};
 use godwit_dataplane::tunnel::Tunnel;
 use godwit_protocol::{Address, SiteId};
@@ -65,8 +68,9 @@ impl fmt::Debug for Packets {
 impl Packets {
     /// Forwarding tables without containers. The return paths are those that the last process has left in the run directory.
     #[must_use]
-    pub fn new(me: SiteId, range: Range, tunnel: &Tunnel, run: &Path) -> Self {
-        let places = Places { return_paths: ReturnPaths::open(run.join(return_paths::FILE)), ..Places::new(me, range) };
+    pub fn new(me: SiteId, range: Range, tunnel: &Tunnel, config: &Config) -> Self {
+        let return_paths = ReturnPaths::open(config.run_dir.join(return_paths::FILE));
+        let places = Places { return_paths, routed: config.routed_networks.clone(), ..Places::new(me, range) };
         Self { places: Arc::new(Mutex::new(places)), tunnel: Some(tunnel.clone()) }
     }
 
@@ -123,8 +127,8 @@ impl Packets {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Onward {
     To(SiteId),
-    /// A reply without a known return path. It goes to the container's previous site if that is connected, and otherwise directly
-    /// to this address, without NAT.
+    /// A reply without a known return path, for a client of a routed network. It goes to the container's previous site if that is
+    /// connected, and otherwise directly to this address.
     Ask(Option<SiteId>, IpAddr),
     Nowhere,
 }
@@ -146,6 +150,8 @@ struct Place {
 struct Places {
     me: SiteId,
     range: Range,
+    /// The networks that route to the range through this site.
+    routed: Vec<IpNet>,
     /// The containers' locations, by IPv4 address.
     containers: HashMap<Ipv4Addr, Place>,
     /// The containers' attempts that are early, or that this site has won.
@@ -166,8 +172,20 @@ struct Places {
 
 impl Places {
     fn new(me: SiteId, range: Range) -> Self {
-        let (containers, attempts, return_paths, masqueraded, moved, arriving, leases) = Default::default();
-        Self { me, range, containers, attempts, return_paths, fragmented: None, masqueraded, moved, arriving, leases }
+        let (routed, containers, attempts, return_paths, masqueraded, moved, arriving, leases) = Default::default();
+        Self {
+            me,
+            range,
+            routed,
+            containers,
+            attempts,
+            return_paths,
+            fragmented: None,
+            masqueraded,
+            moved,
+            arriving,
+            leases,
+        }
     }
 
     fn container(&self, address: IpAddr) -> Option<&Place> {
@@ -226,8 +244,10 @@ impl Places {
             return Onward::To(site);
         }
         match self.container(header.from) {
-            Some(place) if place.at == self.me => Onward::Ask(place.before, header.to),
-            // The container has moved on from here with its connection. Pass the reply on to the site that it came from.
+            Some(place) if place.at == self.me && self.routed.iter().any(|network| network.contains(&header.to)) => {
+                Onward::Ask(place.before, header.to)
+            }
+            // The site that the container came from has seen the connection, also if the container has moved on from here.
             Some(Place { before: Some(site), .. }) => Onward::To(*site),
             _ => Onward::Nowhere,
         }

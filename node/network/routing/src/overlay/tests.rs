@@ -73,7 +73,7 @@ fn the_winner_of_an_early_attempt_may_send_as_the_container_until_that_fails() {
 
 #[test]
 fn who_speaks_first_after_a_move_asks_the_site_that_it_came_from() {
-    let mut places = places();
+    let mut places = Places { routed: vec![IpAddr::V4(CLIENT).into()], ..places() };
     let reply = packet(THERE, CLIENT, [80, 5]);
     assert_eq!(places.onward(&packet(HERE, CLIENT, [80, 5])), Onward::Ask(None, CLIENT.into()), "it was always here");
     places.container_at(THERE, ME);
@@ -81,6 +81,14 @@ fn who_speaks_first_after_a_move_asks_the_site_that_it_came_from() {
     // After the container has moved on, this site still passes its replies to the site that it came from.
     places.container_at(THERE, GATEWAY);
     assert_eq!(places.onward(&reply), Onward::To(OTHER));
+}
+
+#[test]
+fn a_reply_to_a_client_outside_the_routed_networks_never_leaves_the_tunnel() {
+    let mut places = places();
+    assert_eq!(places.onward(&packet(HERE, CLIENT, [80, 5])), Onward::Nowhere);
+    places.container_at(THERE, ME);
+    assert_eq!(places.onward(&packet(THERE, CLIENT, [80, 5])), Onward::To(OTHER));
 }
 
 #[test]
@@ -107,7 +115,7 @@ fn connections_outlive_a_change_of_the_key_of_the_site_that_they_go_through() {
     places.renamed(OTHER, GATEWAY);
     assert_eq!(places.onward(&packet(HERE, CLIENT, [80, 5])), Onward::To(GATEWAY));
     let first = places.onward(&packet(THERE, CLIENT, [80, 6]));
-    assert_eq!(first, Onward::Ask(Some(GATEWAY), CLIENT.into()), "it came from there");
+    assert_eq!(first, Onward::To(GATEWAY), "it came from there");
 }
 
 #[test]
@@ -178,7 +186,7 @@ fn ways_back_are_bounded_and_the_oldest_are_forgotten() {
         assert!(admitted(&mut places, &packet(from(number), HERE, [5, 80]), OTHER));
         assert!(places.return_paths.entries() <= 2 * CONNECTIONS_MAX);
     }
-    assert_eq!(places.onward(&packet(HERE, from(0), [80, 5])), Onward::Ask(None, from(0).into()));
+    assert_eq!(places.onward(&packet(HERE, from(0), [80, 5])), Onward::Nowhere);
     assert_eq!(places.onward(&packet(HERE, from(4 * CONNECTIONS_MAX - 1), [80, 5])), Onward::To(OTHER));
 }
 

@@ -203,7 +203,7 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
     let history = admit_members(&context, &mut ledger);
     let (access, vehicles) =
         Access::start(&context.net, ledger.committed().clone(), &tunnel, context.metrics.clone(), states.clone());
-    let packets = Packets::new(me, range, &tunnel, &context.config.run_dir);
+    let packets = Packets::new(me, range, &tunnel, &context.config);
     let routes = recover_routes(&context, packets.clone(), &history);
     packets.start(&context.net, &tunnel, leaving, access.gateway.clone());
 
