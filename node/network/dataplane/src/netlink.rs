@@ -49,7 +49,7 @@ pub(super) const fn is_errno(error: &rtnetlink::Error, errno: i32) -> bool {
 }
 
 /// Collects a dump, and repeats one that a change has interrupted. A socket is busy until the kernel has sent all of the last.
-async fn list<T, S>(dump: impl Fn() -> S) -> Result<Vec<T>, rtnetlink::Error>
+pub(super) async fn list<T, S>(dump: impl Fn() -> S) -> Result<Vec<T>, rtnetlink::Error>
 where
     S: Stream<Item = Result<T, rtnetlink::Error>>,
 {

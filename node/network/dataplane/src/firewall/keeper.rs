@@ -24,7 +24,13 @@ impl Firewall {
     /// Keeps the rules in place, once the host is configured. Never returns.
     pub async fn keep(&self) {
         // Side by side, because firewalld can take a minute to answer.
-        tokio::join!(self.keep_tables(), self.keep_policy_rules(), self.keep_iptables(), self.keep_firewalld());
+        tokio::join!(
+            self.keep_tables(),
+            self.keep_policy_rules(),
+            self.keep_iptables(),
+            self.keep_firewalld(),
+            self.keep_lan_bridges()
+        );
     }
 
     async fn keep_tables(&self) {

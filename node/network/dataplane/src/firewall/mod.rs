@@ -194,7 +194,7 @@ impl Firewall {
 }
 
 /// Opens a netlink connection, which ends with its handle.
-fn connect() -> Result<Handle, Error> {
+pub(crate) fn connect() -> Result<Handle, Error> {
     let (connection, handle, _) = rtnetlink::new_connection().map_err(failed("open a netlink socket"))?;
     tokio::spawn(connection);
     Ok(handle)

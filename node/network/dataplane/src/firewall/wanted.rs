@@ -25,7 +25,7 @@ pub(crate) struct Wanted {
     pub(super) has_tunnel: bool,
     pub access: Option<Access>,
     pub ports: Option<PortTable>,
-    /// The interfaces that are named like Docker's bridges, but whose clients keep their addresses.
+    /// The bridges that lead to a LAN, whose clients keep their addresses.
     pub lan_bridges: BTreeSet<String>,
     /// The MAC address of the bridge.
     pub bridge: Option<[u8; 6]>,
@@ -105,6 +105,7 @@ impl Wanted {
             tables.extend([reply_routing::table(range, family), returned::table(family), syn_hold::table(family)]);
             tables.push(masquerade::table(family));
             tables.extend(self.has_tunnel.then(|| reply_routing::past_the_host(family)));
+            tables.extend(self.ports.iter().map(|ports| ports.refusals(range, family)));
             tables.extend(self.arriving.iter().map(|arriving| outgoing::table(range, family, arriving)));
         }
         if !self.families.is_empty() {
@@ -116,7 +117,7 @@ impl Wanted {
         }
         tables.extend(self.bridge.map(|own| setup::frames_table(range, own)));
         tables.extend(self.name_server.map(|upstream| resolver::fallback_table(range, upstream)));
-        tables.extend(self.ports.iter().flat_map(|ports| ports.render(range, &self.lan_bridges)));
+        tables.extend(self.ports.iter().map(|ports| ports.render(range, &self.lan_bridges)));
         tables.extend(self.ports.iter().map(|ports| crate::relay::rules::table(range, ports)));
         tables.extend(self.detours.iter().flat_map(|detours| detour::tables(detours)));
         tables.extend(self.isolation.iter().flatten().cloned());

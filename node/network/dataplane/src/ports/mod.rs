@@ -90,8 +90,12 @@ impl Firewall {
     /// # Errors
     /// [`Error::Network`] if the kernel refuses the rules.
     pub async fn set_ports(&self, ports: PortTable) -> Result<(), Error> {
-        let wanted_now = (Some(ports.clone()), private_bridges::lookalikes());
-        let updated = self.update(SECTION, |wanted| (wanted.ports, wanted.lan_bridges) = wanted_now).await;
+        if self.site_of_ports() != Some(ports.site)
+            && let Some(bridges) = private_bridges::lan_bridges(ports.site).await
+        {
+            self.note(|wanted| wanted.lan_bridges = bridges);
+        }
+        let updated = self.update(SECTION, |wanted| wanted.ports = Some(ports.clone())).await;
         if let Some(relay) = self.relay() {
             relay.set(&ports).await;
         }

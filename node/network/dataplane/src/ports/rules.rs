@@ -1,11 +1,11 @@
 //! Renders the nftables rules of a [`PortTable`]. They keep no state: conntrack alone knows the connections.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use super::{PortTable, Row, SECTION, Server, private_bridges, released};
 use crate::detour::{spread, through_port};
-use crate::firewall::{Table, hook, mark};
+use crate::firewall::{Family, Table, hook, mark};
 use crate::nft::set;
 use crate::{BRIDGE, Protocol, Range, reply_routing};
 
@@ -16,15 +16,10 @@ const LISTENERS_FIRST: &str = "socket wildcard { 0, 1 } accept\n";
 type Place = (Option<Ipv4Addr>, Protocol, u16);
 
 impl PortTable {
-    pub(crate) fn render(&self, range: Range, lan_bridges: &BTreeSet<String>) -> [Table; 2] {
+    pub(crate) fn render(&self, range: Range, lan_bridges: &BTreeSet<String>) -> Table {
         let body = |listeners_first| self.ports(range, lan_bridges, listeners_first);
         // Not every kernel looks up sockets for its firewall (NFT_SOCKET).
-        let ports = Table::new(format!("ip {SECTION}"), body(LISTENERS_FIRST)).or(body(""));
-        let stopped = Table::new("ip godwit-stopped", self.refusals());
-        [
-            ports.replacing(released::is_table),
-            stopped.optional("clients that come through other sites wait in vain for a stopped container"),
-        ]
+        Table::new(format!("ip {SECTION}"), body(LISTENERS_FIRST)).or(body("")).replacing(released::is_table)
     }
 
     /// The servers that get each place's new connections. Without any, the port's reservation refuses the clients.
@@ -61,31 +56,32 @@ impl PortTable {
         let source = self.source(range);
         let clients = [format!("ip saddr {range}"), "ip saddr @sites".to_owned(), "fib saddr type local".to_owned()]
             .into_iter()
-            .chain(private_bridges::clients(lan_bridges))
+            .chain([private_bridges::clients(lan_bridges)])
             .map(|client| format!("{} ip daddr {range} {client} snat to {source}\n", through_port()));
         let sites = set("set", "sites", "ipv4_addr", self.sites.iter().filter(|site| site.is_ipv4()));
         format!("{sites}chain sources {{\n{}\n{}}}\n", hook::PORT_SOURCES, String::from_iter(clients))
     }
 
     /// The rules that refuse a stopped container's clients. The reset for one that has come through the tunnel returns there.
-    fn refusals(&self) -> String {
-        if self.refused.is_empty() {
-            return String::new();
-        }
-        let to_stopped = format!("oifname {BRIDGE} ip daddr @stopped");
-        format!(
+    pub(crate) fn refusals(&self, range: Range, family @ Family { ip, address, .. }: &Family) -> Table {
+        let in_family =
+            |four: &Ipv4Addr| if family.is_ipv6() { range.to_ipv6(*four).into() } else { IpAddr::V4(*four) };
+        let to_stopped = format!("oifname {BRIDGE} {ip} daddr @stopped");
+        let body = format!(
             "{}chain refuse {{\n{}\n\
              {to_stopped} tcp flags & (syn | ack) == syn reject with tcp reset\n\
              {to_stopped} meta l4proto udp ct state new reject\n}}\n\
              chain resets {{\n{}\n\
-             ip saddr @stopped tcp flags & rst != 0 ct status & confirmed == 0 ct mark & {} != 0 \
+             {ip} saddr @stopped tcp flags & rst != 0 ct status & confirmed == 0 ct mark & {} != 0 \
              meta mark set meta mark | {}\n}}\n",
-            set("set", "stopped", "ipv4_addr", &self.refused),
+            set("set", "stopped", address, self.refused.iter().map(in_family)),
             hook::BEFORE_IPTABLES_FORWARD,
             hook::MARK_RESETS,
             reply_routing::MARK,
             mark::REPLY,
-        )
+        );
+        Table::new(format!("{ip} godwit-stopped"), if self.refused.is_empty() { String::new() } else { body })
+            .optional("clients that come through other sites wait in vain for a stopped container")
     }
 }
 

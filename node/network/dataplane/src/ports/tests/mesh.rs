@@ -25,8 +25,9 @@ use crate::{BRIDGE, Firewall, NextHop, Routes, mac, nft, outbound, relay, veth};
 /// The container that moves. It begins at the first site.
 pub const SERVER: Ipv4Addr = Ipv4Addr::new(10, 50, 0, 2);
 
-/// The interface of a site on the LAN. Its name begins like that of a bridge of Docker.
+/// The bridge with a site's address, and its port on the LAN.
 const UPLINK: &str = "br-lan";
+const UPLINK_PORT: &str = "lan0";
 
 /// Where a program runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -144,8 +145,7 @@ impl Site {
     fn new(number: usize, lan: &Namespace, tunnel: &Tunnel) -> Self {
         let (host_namespace, container, run_dir) = (namespace(), namespace(), tempfile::tempdir().unwrap());
         let (routes, runtime) = within(&host_namespace, || {
-            ip(&format!("link add {UPLINK} type veth peer name site{number} netns {}", lan.thread));
-            ip(&format!("link set {UPLINK} up"));
+            add_bridge(UPLINK, UPLINK_PORT, &format!("site{number}"), lan);
             ip(&format!("addr add {}/24 dev {UPLINK}", host(number)));
             ip(&format!("addr add 2001:db8::{}/64 dev {UPLINK} nodad", number + 1));
             ip("route add default via 192.0.2.9");
@@ -160,6 +160,7 @@ impl Site {
         });
         within(lan, || ip(&format!("link set site{number} master lan up")));
         await_link(lan, &format!("site{number}"), "state forwarding");
+        await_link(&host_namespace, UPLINK_PORT, "state forwarding");
         await_link(&host_namespace, UPLINK, "state UP");
         plug(&host_namespace, &container, "neighbour", neighbour(number));
         let rows = Mutex::default();
@@ -239,10 +240,10 @@ fn within<T: Send>(namespace: &Namespace, run: impl FnOnce() -> T + Send) -> T {
 
 /// Gives a site a network with Docker's rules, and returns a container on it.
 fn docker_container(site: &Site) -> Namespace {
-    const DEVICE: &str = "br-0123456789ab";
+    const DEVICE: &str = "shop";
     let container = namespace();
     within(&site.host, || {
-        ip(&format!("link add {DEVICE} up type veth peer name eth0 netns {}", container.thread));
+        add_bridge(DEVICE, "shop0", "eth0", &container);
         ip(&format!("addr add 172.18.0.1/16 dev {DEVICE}"));
         let rules = format!(
             "table ip docker {{\n\
@@ -256,9 +257,16 @@ fn docker_container(site: &Site) -> Namespace {
             .into_iter()
             .for_each(ip);
     });
+    await_link(&site.host, "shop0", "state forwarding");
     await_link(&site.host, DEVICE, "state UP");
     await_link(&container, "eth0", "state UP");
     container
+}
+
+/// Adds a bridge with one port, a veth whose `peer` is in another namespace.
+fn add_bridge(name: &str, port: &str, peer: &str, other: &Namespace) {
+    ip(&format!("link add {name} up type bridge"));
+    ip(&format!("link add {port} up master {name} type veth peer name {peer} netns {}", other.thread));
 }
 
 fn plug(host: &Namespace, container: &Namespace, veth: &str, address: Ipv4Addr) {

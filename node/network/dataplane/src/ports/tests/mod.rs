@@ -85,6 +85,8 @@ fn a_port_answers_at_its_addresses_and_no_others_wherever_its_container_runs() {
         for (place, address, _) in cases {
             assert!(!answers(&mesh, place, address), "{address} from {place:?}, stopped at site {site}");
         }
+        let over_ipv6 = format!("[{}]:80", RANGE.to_ipv6(SERVER));
+        assert!(!answers(&mesh, container, &over_ipv6), "{over_ipv6}, stopped at site {site}");
         mesh.publish(site, &[], &[]);
     }
 }
