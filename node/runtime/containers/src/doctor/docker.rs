@@ -1,5 +1,6 @@
 //! Checks of Docker: its version, storage and Godwit's runtime.
 
+use std::fs;
 use std::path::Path;
 
 use bollard::models::{LocalNodeState, SystemInfo};
@@ -10,6 +11,7 @@ use super::host::{MEMORY_CONTROLLER, disk};
 use super::{Check, DEADLINE, PRUNE};
 use crate::engine::docker::daemon_config::Running;
 use crate::engine::docker::{RUNTIME, Store, Unfit, foreign_log_driver};
+use crate::oci_runtime;
 
 const CHANGE_DRIVER: &str = "set \"storage-driver\": \"overlay2\" and \"features\": {\"containerd-snapshotter\": false} in \
     /etc/docker/daemon.json. Docker then hides its present images and containers, so first save the images that no registry has, \
@@ -48,7 +50,7 @@ pub(super) async fn checks(socket: &Path) -> Vec<Check> {
     let root = info.docker_root_dir.unwrap_or_default();
     let mut checks = vec![
         Check::new("engine", true, format!("Docker {}", info.server_version.unwrap_or_default()), ""),
-        runtime(info.runtimes.unwrap_or_default().get(RUNTIME)),
+        runtime(info.runtimes.unwrap_or_default().get(RUNTIME), oci_runtime::program().as_deref()),
         restarts,
         Check::new("engine: storage", driver == overlay, format!("{whose}{driver}"), CHANGE_DRIVER),
         Check::new(
@@ -141,13 +143,19 @@ fn is_in_swarm(engine: &SystemInfo) -> bool {
     !matches!(state, None | Some(LocalNodeState::EMPTY | LocalNodeState::INACTIVE))
 }
 
-/// Whether the engine knows our OCI runtime, and where.
-fn runtime(known: Option<&bollard::models::Runtime>) -> Check {
+/// Whether the engine knows our OCI runtime, and where. `own` is the one that came with this program.
+fn runtime(known: Option<&bollard::models::Runtime>, own: Option<&Path>) -> Check {
     let path = known.and_then(|runtime| runtime.path.as_deref());
-    let (ok, found) = match path {
-        Some(path) if Path::new(path).is_file() => (true, path.to_owned()),
-        Some(path) => (false, format!("{path}, which does not exist")),
-        None => (false, "not registered with the engine".to_owned()),
+    let differs = |path: &str, own: &Path| {
+        fs::canonicalize(path).ok() != fs::canonicalize(own).ok() && fs::read(path).ok() != fs::read(own).ok()
+    };
+    let (ok, found) = match (path, own) {
+        (None, _) => (false, "not registered with the engine".to_owned()),
+        (Some(path), _) if !Path::new(path).is_file() => (false, format!("{path}, which does not exist")),
+        (Some(path), Some(own)) if differs(path, own) => {
+            (false, format!("{path}, which is another build than {}", own.display()))
+        }
+        (Some(path), _) => (true, path.to_owned()),
     };
     Check::new(
         "engine: godwit's runtime",
@@ -177,6 +185,21 @@ mod tests {
         assert_eq!(remedy(true, LocalNodeState::INACTIVE), "");
         assert!(remedy(false, LocalNodeState::INACTIVE).contains("live-restore"));
         assert!(remedy(false, LocalNodeState::ACTIVE).contains("godwit drain"));
+    }
+
+    #[test]
+    fn a_runtime_that_an_upgrade_has_left_at_another_path_fails() {
+        let directory = tempfile::tempdir().unwrap();
+        let [own, copy, old] = [("own", "new"), ("copy", "new"), ("old", "old")].map(|(name, content)| {
+            let path = directory.path().join(name);
+            fs::write(&path, content).unwrap();
+            path
+        });
+        let passes = |path: &Path| {
+            let known = bollard::models::Runtime { path: Some(path.display().to_string()), ..Default::default() };
+            runtime(Some(&known), Some(&own)).ok
+        };
+        assert_eq!([passes(&own), passes(&copy), passes(&old)], [true, true, false]);
     }
 
     #[test]
