@@ -147,10 +147,12 @@ fn held(state: &State, holder: &ContainerId, port: &Port, site: &Member, asker: 
     let theirs = PublishedPorts::of(state, holder).unwrap_or_default();
     let freeing = if theirs.at(port).is_some_and(|its| theirs.is_entry(its)) {
         format!("update {name} --publish-at SITES")
-    } else if known.owner == site.site {
-        format!("rm --force {name}")
-    } else {
+    } else if known.owner != site.site {
         format!("update {name} --port-home SITE")
+    } else if home_site(state, state.container_attributes(holder)).is_some_and(|home| home.site != site.site) {
+        format!("migrate {name}")
+    } else {
+        format!("rm --force {name}")
     };
     refusal(&name).remedy(format!("choose another host port, or free this one: `godwit {freeing}`"))
 }
@@ -265,7 +267,7 @@ impl<'a> Wish<'a> {
 
 #[cfg(test)]
 mod tests {
-    use godwit_ledger::testing::{Mesh, container, key, register, site};
+    use godwit_ledger::testing::{Mesh, bid, container, key, offer, ready, register, site};
     use godwit_protocol::operator::Mandate;
     use godwit_protocol::record::register::Register;
     use godwit_protocol::{Bytes, Message, MilliCpu, Millis, Signed};
@@ -318,6 +320,26 @@ mod tests {
         let against = |n| against_arrival(&mesh.state, &table, &container(2), &site(n));
         assert!(against(0).unwrap().starts_with(expected));
         assert_eq!((against(1), against(2)), (None, None));
+    }
+
+    #[test]
+    fn the_remedy_for_a_taken_port_removes_its_holder_only_at_the_home() {
+        let (mut mesh, port) = (Mesh::new(), PublishedPorts::wanted_by(&deploy()).ports[0].port);
+        let remedy = |state: &State, at| {
+            let home = from(0).get::<Home>();
+            held(state, &container(1), &port, state.member(&site(at)).unwrap(), home.as_ref()).remedy.unwrap()
+        };
+        publish(&mut mesh, 0, 1, from(0));
+        assert!(remedy(&mesh.state, 0).contains("rm --force web-1"));
+
+        let offer = mesh.say(0, Message::Offer(offer(1, 1, &[1, 2, 3])));
+        for by in 1..=3 {
+            mesh.say(by, bid(offer, u16::from(by) * 100));
+        }
+        mesh.say(1, ready(offer, 1));
+        mesh.say(1, mesh.receipt(offer, 1, 1));
+        assert!(remedy(&mesh.state, 0).contains("update web-1 --port-home"));
+        assert!(remedy(&mesh.state, 1).contains("migrate web-1"));
     }
 
     #[test]
