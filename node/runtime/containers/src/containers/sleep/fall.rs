@@ -85,7 +85,7 @@ impl Containers {
         self.await_all_pages(container).await?;
         self.stop_precopy(container).await?;
         self.forget_move(container)?;
-        let needs = memory.is_some().then_some(NeedsBook(&self.config).for_checkpoint(container).await);
+        let needs = if memory.is_some() { Some(NeedsBook(&self.config).for_checkpoint(container).await) } else { None };
         Ok(SleepingMember { container, address: deploy.address, memory, files: 0, needs })
     }
 
