@@ -13,7 +13,7 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use godwit_config::storage::layout::HANDOFFS;
 use godwit_containers::migration::saved::{Saved, Saver};
@@ -53,6 +53,9 @@ const SILENCE: Duration = Duration::from_secs(120);
 /// Consecutive failed memory dumps after which the owner falls back to a checkpoint of the files alone.
 const FAILURES_MAX: u32 = 3;
 
+/// A dump that keeps failing takes at most one part in this many of its container's time. A quick refusal is so repeated in each round.
+const FAILING_SHARE: u32 = 20;
+
 /// Size in bytes of each copy buffer between a peer stream and its blocking socket.
 const BUFFER: usize = 256 << 10;
 
@@ -73,6 +76,8 @@ pub(super) struct Session {
     /// The bytes sent in this session. `failures` counts the failed checkpoints since the last complete one.
     sent: u64,
     failures: u32,
+    /// After dumps have failed: until when only the files are copied, and why.
+    without_dumps: Option<(Instant, Option<String>)>,
     /// The time of this session's last checkpoint.
     taken: Option<Time>,
     /// Whether the present checkpoint began behind a fence that stays closed.
@@ -227,12 +232,17 @@ impl Protector {
         // CRIU cannot dump a paused container. Its files have writes that the last checkpoint with memory lacks.
         let (resumes, is_paused) =
             (order.recovery == Recovery::Resume, members.iter().any(|id| self.context.disk.is_paused(id)));
-        let with_memory = resumes && !is_paused;
+        session.without_dumps.take_if(|(until, _)| *until <= Instant::now());
+        let (with_memory, began) = (resumes && !is_paused && session.without_dumps.is_none(), Instant::now());
         let error = match save(with_memory).await {
             Ok(saved) => {
                 let content = if with_memory { Content::Memory } else { Content::Files };
-                session.failures = 0;
-                let fault = (resumes && is_paused).then(|| "it is paused, because its site's disk is full".to_owned());
+                let fault = if let Some((_, fault)) = &session.without_dumps {
+                    fault.clone()
+                } else {
+                    session.failures = 0;
+                    (resumes && is_paused).then(|| "it is paused, because its site's disk is full".to_owned())
+                };
                 return self.commit(session, order, content, Some(saved), fault).await;
             }
             Err(error) if is_stream_error(&error) => return Err(io::Error::other(error.cause.to_string())),
@@ -254,11 +264,14 @@ impl Protector {
             }
             // An engine that does not answer does not count towards `FAILURES_MAX`.
             ref cause if is_engine_silent(cause) => Ok((Copied::Failed, fault)),
-            _ if with_memory && session.failures + 1 >= FAILURES_MAX => match save(false).await {
-                Ok(saved) => self.commit(session, order, Content::Files, Some(saved), fault).await,
-                Err(error) if is_stream_error(&error) => Err(io::Error::other(chain(&error))),
-                Err(_) => Ok((Copied::Failed, fault)),
-            },
+            _ if with_memory && session.failures + 1 >= FAILURES_MAX => {
+                session.without_dumps = Some((Instant::now() + began.elapsed() * FAILING_SHARE, fault.clone()));
+                match save(false).await {
+                    Ok(saved) => self.commit(session, order, Content::Files, Some(saved), fault).await,
+                    Err(error) if is_stream_error(&error) => Err(io::Error::other(chain(&error))),
+                    Err(_) => Ok((Copied::Failed, fault)),
+                }
+            }
             _ => {
                 session.failures += 1;
                 Ok((Copied::Failed, fault))
@@ -359,6 +372,7 @@ impl Protector {
             sequence,
             sent: 0,
             failures: 0,
+            without_dumps: None,
             taken: None,
             is_last: false,
         })
