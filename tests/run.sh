@@ -32,7 +32,7 @@ cd "$(dirname "$0")/.."
 PARTS=(slow lab faults age kubernetes zdtm quotas install package vm-debian13 vm-debian12 vm-sid vm-unlike vm-reboot vm-release vm-upgrade vm-criu
   vm-firewalld vm-kubernetes package-arm64 vm-arm64-16k vm-baseline)
 LAB='(binary(/^lab/) or (binary(released) and test(/^lab::/)))'
-FAULTS='(package(godwit-tests) and test(/^(early|kill|faults)::/))'
+FAULTS='(package(godwit-tests) and test(/^(early|kill|faults|power_cuts)::/))'
 AGE='(package(godwit-tests) and test(/^age::/))'
 KUBERNETES='(package(godwit-tests) and test(/^kubernetes::/))'
 target=${CARGO_TARGET_DIR:-target}

@@ -39,11 +39,11 @@ pub enum Mode {
     /// Its memory is copied while it stands, and it resumes when all of it is there.
     StopAndCopy,
     /// Memory is copied while it runs, what has changed since while it stands: it resumes when all of it is there.
+    #[default]
     PreCopy,
     /// It resumes at once and its memory follows.
     PostCopy,
     /// As pre-copy, and what changed last follows as in post-copy.
-    #[default]
     Hybrid,
 }
 

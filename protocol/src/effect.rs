@@ -86,6 +86,8 @@ pub enum What {
     Dependent(Millis),
     /// The copy may or may not have run: it stays ours, and an operator must look.
     Unclear(Reason),
+    /// The source has lost the frozen copy. A container that still lacks pages is to start again from its files.
+    SourceLost,
 }
 
 /// A handoff step that only one side observes. The other steps are records in the ledger.

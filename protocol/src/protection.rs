@@ -71,7 +71,7 @@ impl Profile {
     }
 }
 
-/// Marks a container whose user has chosen the mode `pre-copy`. Its pages are in place before it resumes, also while it is protected.
+/// The mark that 0.4.0 gives a container whose user has chosen the mode `pre-copy`. Such a site places its pages before the resume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChosenPreCopy;
 

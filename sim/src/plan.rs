@@ -271,7 +271,11 @@ impl Plan {
 
     /// The mode of a stateful container. With early handoffs, four runs in five have only one that allows them.
     pub(crate) const fn mode(&self, usual: Mode) -> Mode {
-        if self.has_early_handoffs() && !self.seed.is_multiple_of(5) { Mode::Hybrid } else { usual }
+        match self.seed % 5 {
+            1 | 2 if self.has_early_handoffs() => Mode::Hybrid,
+            3 | 4 if self.has_early_handoffs() => Mode::PreCopy,
+            _ => usual,
+        }
     }
 
     pub(crate) const fn has_sleepers(&self) -> bool {

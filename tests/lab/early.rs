@@ -129,7 +129,7 @@ fn a_container_whose_target_is_lost_before_its_receipt_stays_frozen_until_a_recl
     let (handoff, lost) = (Move::begin(&mesh)?, mesh.node(2));
     lost.site().lab().injects_faults();
     lost.site().shell("pkill -STOP -x criu")?;
-    handoff.go_on_to("resuming")?;
+    handoff.go_on_to("fetched")?;
     lost.power_off()?;
     mesh.until("the source has recalled the attempt", LONG, |_| mesh.node(1).complains("s2 may have taken eager"))?;
     ensure!(handoff.workload.answers_within(Duration::from_secs(1)).is_err(), "the source has resumed it");

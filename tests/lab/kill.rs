@@ -38,7 +38,7 @@ pub enum Victim {
 #[test]
 fn a_sample_of_kills_leaves_one_copy() -> Result<()> {
     let target = |step: usize| (Victim::Target, STEPS[step]);
-    survives([(Victim::Source, STEPS[4]), target(6), target(7), (Victim::Third, STEPS[1])])
+    survives(None, [(Victim::Source, STEPS[4]), target(6), target(7), (Victim::Third, STEPS[1])])
 }
 
 #[test]
@@ -49,6 +49,12 @@ fn the_source_may_die_at_any_step() -> Result<()> {
 #[test]
 fn the_target_may_die_at_any_step() -> Result<()> {
     at_every_step(Victim::Target)
+}
+
+#[test]
+fn either_side_may_die_while_pages_are_missing() -> Result<()> {
+    let at = |victim| STEPS[4..].iter().map(move |step| (victim, *step));
+    survives(Some("hybrid"), at(Victim::Source).chain(at(Victim::Target)))
 }
 
 #[test]
@@ -138,12 +144,13 @@ fn a_target_that_dies_with_the_runtime_of_its_container_leaves_nothing() -> Resu
 }
 
 fn at_every_step(victim: Victim) -> Result<()> {
-    survives(STEPS.map(|step| (victim, step)))
+    survives(None, STEPS.map(|step| (victim, step)))
 }
 
-fn survives(kills: impl IntoIterator<Item = (Victim, (&'static str, Side, Moment))>) -> Result<()> {
+fn survives(mode: Option<&str>, kills: impl IntoIterator<Item = (Victim, (&'static str, Side, Moment))>) -> Result<()> {
     let mesh = Mesh::in_lab(4, &[], &Settings::impatient())?;
-    let (_, workload) = mesh.deploy(mesh.node(1), mesh.node(4), &Load::new("survivor", 16))?;
+    let load = mode.into_iter().fold(Load::new("survivor", 16), |load, mode| load.with("--mode", mode));
+    let (_, workload) = mesh.deploy(mesh.node(1), mesh.node(4), &load)?;
     workload.acknowledge(1)?;
     let before = workload.remember()?;
     // The fourth site is the clients' way in and the witness: it never bids, so that it is nobody's victim.

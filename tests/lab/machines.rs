@@ -78,7 +78,11 @@ fn a_container_moves_between_unlike_machines() -> Result<()> {
 #[test]
 fn sites_without_userfaultfd_exchange_wake_and_take_over_a_container() -> Result<()> {
     let mesh = Mesh::without_userfaultfd(4, &[1, 2, 3, 4], &[], &Settings::usual())?;
-    let (_, workload) = mesh.deploy(mesh.node(1), mesh.node(4), &Load { dirty_mb_s: 2, ..Load::new("guest", 32) })?;
+    let (_, workload) = mesh.deploy(
+        mesh.node(1),
+        mesh.node(4),
+        &Load { dirty_mb_s: 2, ..Load::new("guest", 32).with("--mode", "hybrid") },
+    )?;
     let before = workload.remember()?;
     mesh.moves_and_settles("guest", "s1", "s2")?;
     mesh.node(2).say(&["sleep", "guest"])?;

@@ -10,8 +10,10 @@ use serde_json::Value;
 
 use crate::{LAST, describe, ensure_kept};
 
-/// A new mesh begins at the newest rules. A container has only the limits that it names, and the protection of its kept volumes.
-const CHANGED_FLAG_DEFAULTS: [&str; 4] = [
+/// A new mesh begins at the newest rules. A container has only the limits that it names, the protection of its kept volumes, and a
+/// mode in which it needs only one site.
+const CHANGED_FLAG_DEFAULTS: [&str; 5] = [
+    "godwit deploy --mode default ",
     "godwit genesis create --rules default ",
     "godwit deploy --cpus default ",
     "godwit deploy --memory default ",

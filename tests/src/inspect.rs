@@ -90,7 +90,7 @@ const NONE: &[(&str, &str)] = &[
         ! -path /run/godwit/members ! -path /run/godwit/networks ! -path /run/godwit/owed ! -path '/run/godwit/devices*' \
         ! -path /run/godwit/exec ! -path /run/godwit/fences ! -path /run/godwit/recovering ! -path '/run/godwit/needs*' \
         ! -path '/run/godwit/endpoints*' ! -path '/run/godwit/exposed*' ! -path '/run/godwit/baselines*' ! -path /run/godwit/boot ! -path /run/godwit/running \
-        ! -path /run/godwit/return-paths ! -path /run/godwit/ports.json ! -path /run/godwit/relay.sock 2>/dev/null | head -n 5",
+        ! -path '/run/godwit/released*' ! -path /run/godwit/return-paths ! -path /run/godwit/ports.json ! -path /run/godwit/relay.sock 2>/dev/null | head -n 5",
     ),
     (
         // Behind each way into the tunnel lies one, for when that is gone.
@@ -149,6 +149,7 @@ const AWAY: &[(&str, &str)] = &[
     ("edits of devices", "ls /run/godwit/devices 2>/dev/null"),
     ("supervisors of baselines", "pgrep -af '^[^ ]*godwit-baseline( |$)'"),
     ("files of baselines", "ls /run/godwit/baselines 2>/dev/null"),
+    ("marks of releases", "find /run/godwit/released /var/lib/godwit/engine/released -type f 2>/dev/null"),
     ("records of needs", "ls /run/godwit/needs 2>/dev/null"),
     (
         "rules for containers",

@@ -90,6 +90,8 @@ pub struct Offer {
     pub bids: Vec<Bid>,
     pub declines: Vec<Decline>,
     pub ended: Option<String>,
+    #[serde(default)]
+    pub lost_memory: bool,
 }
 
 impl Offer {

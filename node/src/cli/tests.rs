@@ -11,7 +11,6 @@ use godwit_api::routes::Api;
 use godwit_api::serve::Listeners;
 use godwit_api::view::{ContainerState, DeclineView, OfferState};
 use godwit_project::client::containers::is_too_large;
-use godwit_project::deployment::mode::MoveMode;
 use godwit_project::terminal::output::layout::Layout;
 use godwit_protocol::container::Mode;
 use godwit_protocol::record::bid::Reason;
@@ -165,7 +164,7 @@ fn deploy_takes_all_that_it_documents() {
     assert!(matches!(args.memory, Some(memory) if memory.0 == 256 << 20));
     assert_eq!((args.image.as_str(), args.gpu), ("cam:2", Some(1)));
     assert_eq!((args.ports.len(), args.max_delay.unwrap().0, args.clients.len()), (2, 50, 1));
-    assert_eq!((args.mode, args.max_downtime.0, args.max_dependency.0), (Some(MoveMode::Hybrid), 2_000, 0));
+    assert_eq!((args.mode, args.max_downtime.0, args.max_dependency.0), (None, 2_000, 0));
     assert_eq!((args.volumes, args.env), (vec!["/data".to_owned()], vec!["A=B".to_owned()]));
     assert_eq!(args.command, ["run", "--fast"]);
 }
@@ -176,8 +175,7 @@ fn deploy_takes_each_way_in_which_state_moves() {
         Command::Deploy(args) => args.mode.map(Mode::from),
         _ => panic!("not deploy"),
     };
-    assert_eq!(mode("godwit deploy cam"), Some(Mode::Hybrid));
-    assert_eq!(mode("godwit deploy cam --on-site-loss resume"), None, "protection alone chooses no mode");
+    assert_eq!(mode("godwit deploy cam"), None);
     assert_eq!(mode("godwit deploy cam --on-site-loss resume --mode pre-copy"), Some(Mode::PreCopy));
     for wanted in [Mode::Hybrid, Mode::PreCopy, Mode::PostCopy, Mode::StopAndCopy] {
         assert_eq!(mode(&format!("godwit deploy cam --mode {wanted} --max-dependency 1m")), Some(wanted));

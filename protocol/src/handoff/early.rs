@@ -55,12 +55,20 @@ impl Tag for ResumedEarly {
     const CRITICAL: bool = false;
 }
 
-/// A direct message between the two sites of an early attempt.
+/// A direct message between the two sites of an attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EarlyMessage {
     pub(crate) offer: OfferId,
     pub(crate) attempt: u32,
     pub(crate) signal: Signal,
+}
+
+impl EarlyMessage {
+    /// Whether a site of 0.4.0 can decode it.
+    #[must_use]
+    pub fn suits_release_4(&self) -> bool {
+        self.signal != Signal::Lost
+    }
 }
 
 /// The content of an [`EarlyMessage`].
@@ -73,6 +81,8 @@ pub enum Signal {
     Pong,
     /// From the source or the ledger: refuse the attempt, unless it is too late.
     Recall,
+    /// Source to target, after the `Receipt` of any attempt: the frozen copy is gone, so no further page will come.
+    Lost,
 }
 
 impl Signal {

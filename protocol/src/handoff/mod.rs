@@ -16,7 +16,8 @@
 //!
 //! In modes that must not depend on the source after the switch
 //! ([`Mode::completes_before_resume`](crate::container::Mode::completes_before_resume)), the target restores the
-//! container and pulls its remaining memory between `Yield` and `Receipt`. In a [move of files](files) it verifies and syncs them there.
+//! container and pulls its remaining memory between `Yield` and `Receipt`. In an [early] attempt it resumes the container then.
+//! In a [move of files](files) it verifies and syncs them there.
 //!
 //! An offer ahead of time waits between H4 and H5 until its client is at the winner, which renews its `Ready` meanwhile.
 //!
@@ -259,6 +260,8 @@ pub enum Outcome {
     /// [`Action::Serve`] or [`Action::Freeze`] failed as with [`Self::Failed`], but because of this target: the move to it would
     /// damage the container, or its verifier would refuse the checkpoint. The runner-up gets the next attempt.
     Unfit(Reason),
+    /// [`Action::Freeze`] failed as with [`Self::Failed`], because the container's processes are gone, as after a reboot.
+    Lost(Reason),
 }
 
 /// An input to the source's or the target's state machine.

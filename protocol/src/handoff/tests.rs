@@ -757,6 +757,34 @@ fn what_cannot_be_made_whole_is_declined_and_dropped_before_any_receipt() {
 }
 
 #[test]
+fn an_early_attempt_in_pre_copy_resumes_once_it_has_all_pages_and_not_before() {
+    let completing = || {
+        let side = Side::<Target>::bidding_for(FIRST, &profile(Mode::PreCopy));
+        Side { machine: side.machine.with_early(Some(early::Early::Agreed), true), now: side.now }
+            .prepared()
+            .on(Input::Yielded(yielded(1, FIRST)), &["do fetch"])
+            .on(fetched(), &["do restore"])
+            .on(restored(Outcome::Restored), &["do fill"])
+    };
+    completing()
+        .on(filled(), &["journal early resume", "do resume"])
+        .on(resumed(Outcome::Resumed), &["do fill", "append receipt"]);
+    completing().on(fill(failed()), &["journal refusal", "append decline 1", "do discard"]);
+}
+
+#[test]
+fn only_a_source_whose_processes_are_gone_tells_its_target_that_no_page_will_come() {
+    let handed = || Side::<Source>::yielded().sees(Fact::Received(FIRST), &[]);
+    handed().on(refrozen(failed()), &[]);
+    handed().on(refrozen(Outcome::Lost(Reason::Silent)), &["say"]).later(2_000).on(Input::Tick, &["do freeze"]);
+
+    let lost = || Input::Signal(early::Signal::Lost);
+    let told = |mut side: Side<Target>| side.machine.step(side.now, lost(), || Ok(()));
+    assert_eq!(told(Side::<Target>::filling()), [Effect::Tell(Notice { offer: OFFER, what: What::SourceLost })]);
+    assert_eq!(told(Side::<Target>::ready()), []);
+}
+
+#[test]
 fn a_whole_copy_is_claimed_again_and_resumed_after_a_restart() {
     let promises = [bid_promise(), receipt_promise()];
     for mode in WHOLE_FIRST {

@@ -5,6 +5,7 @@ use alloc::vec::Vec;
 
 use super::Site;
 use crate::attributes::Attributes;
+use crate::container::Mode;
 use crate::effect::Effect;
 use crate::handoff::early::{Early, EarlyMessage, Signal};
 use crate::handoff::files::FileMove;
@@ -30,10 +31,10 @@ impl Site {
         Some(Bytes(self.link_from(now, source).rate.0.saturating_mul(round_trip_us) / 1_000_000))
     }
 
-    /// The consent for a new offer with these attributes. Only post-copy qualifies: it depends on both hosts until `Done` anyway.
+    /// The consent for a new offer with these attributes. `stop-and-copy` has none: a commit is short beside its downtime.
     pub(super) fn early_consent(&self, container: &ContainerId, attributes: &Attributes) -> Option<Early> {
         let consents = self.hands_over_early
-            && self.profile(container)?.mode.uses_postcopy()
+            && matches!(self.profile(container)?.mode, Mode::PreCopy | Mode::Hybrid | Mode::PostCopy)
             && self.deadline.is_none()
             && !attributes.has::<FileMove>()
             && !self.versions.protected.contains(container);
@@ -57,7 +58,7 @@ impl Site {
     pub(super) fn signalled(&mut self, now: Time, from: SiteId, message: EarlyMessage) -> Vec<Effect> {
         let EarlyMessage { offer, attempt, signal } = message;
         let sender = self.offers.get(&offer).filter(|open| open.attempt == attempt).and_then(|open| match signal {
-            Signal::Ping | Signal::Recall => Some(open.source),
+            Signal::Ping | Signal::Recall | Signal::Lost => Some(open.source),
             Signal::Pong => open.award.as_ref()?.winner(attempt),
         });
         if sender == Some(from) { self.handoff(now, offer, Input::Signal(signal)) } else { vec![] }

@@ -269,7 +269,13 @@ impl Site {
         if mode.uses_postcopy() && !self.fills_late(site) { Mode::PreCopy } else { mode }
     }
 
-    pub(super) fn fills_late(&self, site: &SiteId) -> bool {
+    /// Whether this site resumes a container once its pages are here, and places them in its processes afterwards.
+    #[must_use]
+    pub fn places_pages_late(&self, container: &ContainerId) -> bool {
+        self.fills_late(&self.config.me) && self.profile(container).is_some_and(|its| its.mode != Mode::StopAndCopy)
+    }
+
+    fn fills_late(&self, site: &SiteId) -> bool {
         let traits = if *site == self.config.me { self.machines.traits } else { self.last_announced(site).get() };
         traits.is_none_or(|traits| traits.fills_late)
     }

@@ -47,6 +47,9 @@ const RESTORE_SHARE: u64 = 3;
 /// The time between the last round of pre-copy and the freeze. The memory written meanwhile is sent during the downtime.
 const LAST_ROUND_MS: u64 = 200;
 
+/// The source slows a container down until its last pages take no longer than this.
+const CONVERGED_MS: u64 = 100;
+
 /// The rate at which a restore puts pre-copied memory in place, in bytes per ms.
 const PLACED_PER_MS: u64 = 1_000_000;
 
@@ -113,10 +116,11 @@ impl Basis {
     /// The part of a commit's three one-way delays that no restore hides. A mode without post-copy also fetches pages before it.
     fn wait_us(&self, mode: Mode, work_us: u64) -> u64 {
         let commit = self.quorum_us * 3 / 2;
-        match mode.uses_postcopy() {
-            true if self.is_early => 0,
-            true => commit.saturating_sub(work_us / RESTORE_SHARE),
-            false => commit + self.source_us,
+        match mode {
+            Mode::Hybrid | Mode::PostCopy if self.is_early => 0,
+            Mode::Hybrid | Mode::PostCopy => commit.saturating_sub(work_us / RESTORE_SHARE),
+            Mode::PreCopy if self.is_early => self.source_us,
+            Mode::PreCopy | Mode::StopAndCopy | Mode::Restart => commit + self.source_us,
         }
     }
 }
@@ -158,7 +162,8 @@ impl Pace {
             let waited = basis.map_or(0, |basis| basis.wait_us(mode, self.work_us(now, Some(basis))));
             let transfer = self.transfer_ms(now, mode, memory_of(offer, basis), basis);
             let work_us = spans.standstill().0.saturating_sub(transfer).saturating_mul(1_000).saturating_sub(waited);
-            if mode.uses_postcopy() {
+            // A transfer's time is known too roughly to be taken off.
+            if transfer == 0 {
                 let cost_us = basis.map_or(STANDSTILL_MS * 1_000, |basis| basis.facts.cost_us());
                 self.slowness.push(now, factor(work_us, cost_us).into());
             }
@@ -202,7 +207,10 @@ impl Pace {
         match mode {
             Mode::Restart | Mode::PostCopy | Mode::Hybrid => 0,
             Mode::StopAndCopy => memory / link,
-            Mode::PreCopy if basis.is_some_and(|basis| basis.places_late) => dirty / link,
+            // Without a known rate, the container's earlier moves tell what its last pages cost.
+            Mode::PreCopy if let Some(basis) = basis.filter(|basis| basis.places_late) => {
+                basis.facts.dirty_rate.map_or(0, |_| (dirty / link).min(CONVERGED_MS))
+            }
             Mode::PreCopy => (memory / PLACED_PER_MS).saturating_add(dirty / link),
         }
     }
@@ -339,7 +347,8 @@ impl Site {
         let (files, image, link) = (FileBytes::default(), Bytes(0), self.limited_link(source));
         let places_late = self.places_pages_late(container);
         let source_kernel = self.peers.get(source).map(|peer| peer.capacity.platform.kernel);
-        let (is_early, source_us) = (self.hands_over_early, round_trip(source));
+        let (is_early, source_us) =
+            (self.hands_over_early && !self.versions.protected.contains(container), round_trip(source));
         Basis { facts, files, image, link, places_late, is_early, source_kernel, source_us, quorum_us }
     }
 

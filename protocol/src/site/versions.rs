@@ -11,7 +11,7 @@ use super::Site;
 use crate::attributes::Attributes;
 use crate::bounded::Text;
 use crate::cluster::{ClusterNode, PodHome};
-use crate::container::{Kind, Mode};
+use crate::container::Kind;
 use crate::effect::Effect;
 use crate::event::Event;
 use crate::handoff::Open;
@@ -20,7 +20,6 @@ use crate::neighbourhood::{Summary, summary_period};
 use crate::parameters::Parameters;
 use crate::policy::Strategy;
 use crate::policy::facts::RoundTrips;
-use crate::protection::ChosenPreCopy;
 use crate::record::Message;
 use crate::record::amendment::MeshChange;
 use crate::record::bid::Reason;
@@ -164,16 +163,6 @@ impl Site {
     /// Sets the protected containers from the ledger's state, before [`Site::recover`].
     pub fn recover_protections(&mut self, protected: BTreeSet<ContainerId>) {
         self.versions.protected = protected;
-    }
-
-    /// Whether a container's pages need only be at the target before the `Receipt`, which places them after the resume. That holds
-    /// where protection alone has made the mode `pre-copy`, and this site can fill pages late.
-    #[must_use]
-    pub fn places_pages_late(&self, container: &ContainerId) -> bool {
-        self.versions.protected.contains(container)
-            && self.fills_late(&self.config.me)
-            && self.profile(container).is_some_and(|profile| profile.mode == Mode::PreCopy)
-            && !self.container_attributes(container).has::<ChosenPreCopy>()
     }
 
     /// Whether a container or one of its followers has a revision on trial.

@@ -22,7 +22,7 @@ volumes: { v: }
 fn a_baseline_holds_in_each_mode_through_sleep_and_in_backups() -> Result<()> {
     let sites = Sites::up(&[])?;
     sites.says("serve it --baseline x86-64-v3; docker exec $(docker ps -q) /probe masked; ask it", "answer 1.")?;
-    for mode in ["pre-copy", "post-copy", "stop-and-copy"] {
+    for mode in ["hybrid", "pre-copy", "post-copy", "stop-and-copy"] {
         sites.says(&format!("serve {mode} --baseline x86-64-v3 --mode {mode}; ask {mode}"), "answer 1.")?;
         sites.says(&format!("godwit migrate {mode} --wait; ask {mode}; godwit rm --force {mode}"), "answer 2.")?;
     }

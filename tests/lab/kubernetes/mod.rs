@@ -226,7 +226,7 @@ fn files_travel_secrets_are_the_targets_and_what_cannot_move_is_refused_before_t
 fn every_mode_moves_a_pod_and_a_killed_daemon_leaves_one_copy_and_no_stray_pod() -> Result<()> {
     let mesh = Mesh::of_clusters(2, 0, &["--rate", "200mbit"], &Settings::impatient())?;
     let home = mesh.node(1);
-    for mode in ["pre-copy", "post-copy", "stop-and-copy"] {
+    for mode in ["hybrid", "post-copy", "stop-and-copy"] {
         let mut object = mobile_pod(&Load { layer_mb: 2, ..Load::new(mode, 8) });
         object["spec"]["mode"] = mode.into();
         let workload = mesh.apply_workload(home, home, &object)?;

@@ -151,28 +151,6 @@ fn docker_saves_later_that_a_container_runs_if_it_could_not_at_the_start() -> Re
 }
 
 #[test]
-fn a_container_whose_source_has_rebooted_during_post_copy_is_stopped_and_starts_from_its_files() -> Result<()> {
-    let mesh = docker_mesh()?;
-    let (source, target) = (mesh.node(1), mesh.node(2));
-    let (_, workload) = mesh.deploy(source, target, &Load::new(NAME, 128).with("--mode", "post-copy"))?;
-    target.throttle("20mbit")?;
-    let offer = mesh.offer(source, NAME, Some(&target.name))?.offer;
-    mesh.until("the target has resumed the container", LONG, |_| {
-        ensure!(target.logged("outcome=Resumed")? > 0, "it has not");
-        Ok(())
-    })?;
-    source.power_off()?;
-    source.power_on()?;
-    ensure!(!target.offer(&offer)?.is_over(), "all pages had arrived");
-
-    target.say(&["stop", NAME])?;
-    mesh.until("the move has ended, and the container starts", LONG, |_| target.say(&["start", NAME]))?;
-    mesh.until("the workload answers", LONG, |_| workload.count())?;
-    mesh.until("the source has released its copy", LONG, |_| source.site().shell("test -z \"$(docker ps -aq)\""))
-        .map(drop)
-}
-
-#[test]
 fn a_rebooted_owner_whose_engine_does_not_start_is_taken_over() -> Result<()> {
     let mesh = docker_mesh()?;
     let scene = Scene::new(&mesh, &small(), RARELY)?;

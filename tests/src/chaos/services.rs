@@ -49,9 +49,9 @@ pub const SERVICES: [Service; 18] = [
     Service::new("resume", Resume, Kind::Plain, &[]),
     Service::new("restart", Restart, Kind::Plain, &[]),
     Service::new("restart-volume", Restart, Kind::Plain, &["--volume", "/data"]),
-    Service::new("hybrid", Wait, Kind::Plain, &[]),
-    Service::new("hybrid-db", Wait, Kind::Database, &[]),
-    Service::new("pre-copy", Wait, Kind::Plain, &["--mode", "pre-copy"]),
+    Service::new("hybrid", Wait, Kind::Plain, &["--mode", "hybrid"]),
+    Service::new("hybrid-db", Wait, Kind::Database, &["--mode", "hybrid"]),
+    Service::new("pre-copy", Wait, Kind::Plain, &[]),
     Service::new("stop-and-copy", Wait, Kind::Plain, &["--mode", "stop-and-copy"]),
     Service::new("stateless", Wait, Kind::Stateless, &[]),
     Service::new("stateless-restart", Restart, Kind::Stateless, &[]),
@@ -68,9 +68,9 @@ impl Service {
         Self { name, on_site_loss, kind, options }
     }
 
-    /// Whether it has the default mode of an unprotected container, `hybrid`.
+    /// Whether it resumes before it has all of its pages.
     pub fn has_post_copy(&self) -> bool {
-        self.on_site_loss == Wait && self.kind != Kind::Stateless && !self.options.contains(&"--mode")
+        self.options.contains(&"hybrid")
     }
 
     /// Its value of `--on-site-loss`, if it is protected.

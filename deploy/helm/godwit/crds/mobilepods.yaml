@@ -38,7 +38,7 @@ spec:
                 mode:
                   type: string
                   enum: [hybrid, pre-copy, post-copy, stop-and-copy, restart]
-                  description: How its memory moves. With restart it is stateless. The default is hybrid.
+                  description: How its memory moves. With restart it is stateless. The default is pre-copy.
                 clients:
                   type: array
                   maxItems: 16

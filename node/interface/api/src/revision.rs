@@ -118,7 +118,7 @@ impl RevisionDraft {
         deploy.multiline_command.splice(..0, std::mem::take(&mut deploy.command).iter().map(ToString::to_string));
         deploy.options.network.former_address = None;
         keep_chosen_ports(&mut deploy, &self.present.ports);
-        let mode = deploy.mode.or(mode);
+        let mode = deploy.mode.or(mode.filter(|mode| mode.uses_postcopy())).or(deploy.asked_mode()).or(mode);
         Deploy { name, tenant, site, clients, constraints, on_site_loss, checkpoint_every_ms, mode, ..deploy }
     }
 }

@@ -57,6 +57,7 @@ mod rpc;
 mod seccomp;
 mod shared;
 mod socket;
+pub mod socket_bundle;
 mod stopped;
 pub(crate) mod tcp;
 #[cfg(feature = "harness")]

@@ -271,7 +271,7 @@ impl MigrationOps for LazyRuntime {
         memory_progress(container: ContainerId) -> Option<(u64, u64)>;
         begin_precopy(container: ContainerId, dir: PathBuf, source: PathBuf) -> ();
         receive_precopy(container: ContainerId, source: PathBuf) -> ();
-        precopy_remaining(container: ContainerId) -> Option<Millis>;
+        converge(container: ContainerId) -> Option<Millis>;
         freeze(container: ContainerId, dir: PathBuf) -> Frozen;
         pages(container: ContainerId) -> UnixStream;
         pages_unasked(container: ContainerId, bytes: u64) -> UnixStream;
@@ -279,6 +279,7 @@ impl MigrationOps for LazyRuntime {
         resume(container: ContainerId, dir: PathBuf, pages: PathBuf) -> Resumed;
         await_postcopy(container: ContainerId, dir: PathBuf, pages: PathBuf) -> Filled;
         await_pages_here(container: ContainerId, dir: PathBuf, pages: PathBuf) -> Filled;
+        note_source_lost(container: ContainerId) -> ();
         thaw(container: ContainerId) -> Resumed;
         discard(container: ContainerId, elsewhere: bool) -> ();
         release(container: ContainerId) -> ();

@@ -211,8 +211,9 @@ pub trait MigrationOps: StateOps + ImageOps {
     /// pages; without this call, or after an error, all pages come by post-copy.
     fn receive_precopy(&self, container: ContainerId, source: PathBuf) -> Answer<'_, ()>;
 
-    /// Source: estimates the time to send the pages that are still dirty; none without a pre-copy or an estimate.
-    fn precopy_remaining(&self, container: ContainerId) -> Answer<'_, Option<Millis>>;
+    /// Source: waits until few pages are left for the freeze, and slows down a container that writes them faster than they can be
+    /// sent, until its freeze or thaw. Returns the time to send the rest; none without a pre-copy or an estimate.
+    fn converge(&self, container: ContainerId) -> Answer<'_, Option<Millis>>;
 
     /// Source: freezes the container and writes its checkpoint, without memory pages, into the directory. Packets for it are
     /// held from here on. If the dump fails, the container keeps running.
@@ -242,6 +243,9 @@ pub trait MigrationOps: StateOps + ImageOps {
     fn await_pages_here(&self, container: ContainerId, dir: PathBuf, pages: PathBuf) -> Answer<'_, Filled> {
         self.await_postcopy(container, dir, pages)
     }
+
+    /// Target: has [`Self::await_postcopy`] start the container from its files if it still lacks pages, which its source has lost.
+    fn note_source_lost(&self, container: ContainerId) -> Answer<'_, ()>;
 
     /// Source, after an abort: resumes the frozen container. A no-op if it runs; fails with
     /// [`AlreadyRan`](super::ErrorKind::AlreadyRan) if it has exited since the freeze.

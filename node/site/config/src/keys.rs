@@ -321,7 +321,7 @@ pub const KEYS: &[Key] = &[
     key(
         "early_handoffs",
         "true",
-        "Whether a container in `hybrid` or `post-copy` resumes before the ledger has committed its move, if the other site \
+        "Whether an unprotected container resumes before the ledger has committed its move, if the other site \
          agrees. That shortens the downtime between distant sites. But a container whose target fails during the downtime \
          then stays frozen until that site returns, or until `godwit reclaim`.",
     ),

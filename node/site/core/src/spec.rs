@@ -74,7 +74,7 @@ pub fn split(
     request: Deploy,
     Assigned { container, name, address, scope }: Assigned,
 ) -> (godwit_containers::Deploy, Registered) {
-    let naming = naming(&request);
+    let (naming, mode) = (naming(&request), request.asked_mode());
     let Deploy {
         image,
         cpu_m: cpu,
@@ -88,7 +88,7 @@ pub fn split(
         command,
         multiline_command,
         kind,
-        mode,
+        mode: _,
         max_delay_ms,
         max_downtime_ms,
         max_dependency_ms,

@@ -144,10 +144,8 @@ pub struct DeployArgs {
     /// How a drain may move it [default: move]
     #[arg(long, value_enum, value_name = "HOW")]
     on_drain: Option<OnDrain>,
-    /// How the container's memory is migrated; a protected container's default is pre-copy
-    // The site must be able to tell that default from a choice of `pre-copy`, which has the pages placed during the freeze.
-    #[arg(long, value_enum, default_value = "hybrid", value_name = "MODE",
-        default_value_ifs([("on_site_loss", "restart", None::<&str>), ("on_site_loss", "resume", None)]))]
+    /// How the container's memory is migrated [default: pre-copy, or that of its group]
+    #[arg(long, value_enum, value_name = "MODE")]
     pub mode: Option<MoveMode>,
     /// What happens to the container when its site is lost [default: as for the last container on its volumes, or wait]
     #[arg(long, value_enum, value_name = "ACTION")]
@@ -369,11 +367,7 @@ fn request(args: DeployArgs, clients: Vec<ClientId>, profile: Option<&ProfileVie
         env: List::default(),
         command: List::default(),
         kind: if stateless { Kind::Stateless } else { Kind::Stateful },
-        // A member without a mode takes its group's.
-        mode: args
-            .mode
-            .map(Mode::from)
-            .filter(|mode| !stateless && (options.group.is_none() || *mode != Mode::default())),
+        mode: args.mode.map(Mode::from),
         max_delay_ms: args.max_delay.or(profile.map(|profile| profile.deadline_ms)).unwrap_or_default(),
         max_downtime_ms: args.max_downtime,
         max_dependency_ms: args.max_dependency,

@@ -273,8 +273,13 @@ impl Source {
             (Phase::Freezing, Input::Outcome(action @ Action::Freeze { .. }, Outcome::Unfit(reason))) => {
                 [self.failed(action, reason.clone())].into_iter().chain(self.thaw_and_pass(now, reason)).collect()
             }
-            // In the other phases, the cause of a failure does not decide who is next.
-            (_, Input::Outcome(action, Outcome::Unfit(reason))) => {
+            // H7, after a reboot: tell the target, again and again, that it waits in vain for pages.
+            (Phase::Handed, Input::Outcome(action, Outcome::Lost(reason))) => {
+                let word = self.target.map(|target| Signal::Lost.send(target, self.offer, self.attempt));
+                self.try_later(now, action, reason).into_iter().chain(word).collect()
+            }
+            // In the other phases, the cause of a failure does not decide what follows.
+            (_, Input::Outcome(action, Outcome::Unfit(reason) | Outcome::Lost(reason))) => {
                 self.step(now, Input::Outcome(action, Outcome::Failed(reason)))
             }
             (Phase::Freezing, Input::Outcome(action @ Action::Freeze { .. }, Outcome::Failed(reason))) => {

@@ -1,6 +1,5 @@
 //! The target's steps in an [early](crate::handoff::early) attempt, from its checkpoint to its `Receipt`.
 
-use alloc::vec;
 use alloc::vec::Vec;
 
 use super::{Phase, Target};
@@ -12,11 +11,11 @@ impl Target {
     /// Sets the ledger's value for the current attempt, and whether this site consents to an early one.
     #[must_use]
     pub(crate) const fn with_early(mut self, stage: Option<Early>, consents: bool) -> Self {
-        (self.agreement.stage, self.consents) = (stage, consents && !self.completes_before_resume);
+        (self.agreement.stage, self.consents) = (stage, consents);
         self
     }
 
-    /// Resumes the fetched container at once, if this process has lately seen its early `Ready` committed. After a longer time,
+    /// Resumes the container without a commit, if this process has lately seen its early `Ready` committed. After a longer time,
     /// a block that this site lacks may have reclaimed the container.
     pub(super) fn resume_early(&mut self, now: Time) -> Option<Vec<Effect>> {
         let is_fresh = self.readied.is_some_and(|at| now.since(at) <= self.timeouts.receipt);
@@ -24,12 +23,12 @@ impl Target {
         self.enter(now, Phase::Resuming);
         self.resumed_early = Some(now);
         // A restored copy runs nothing, so the restore need not wait for the journal's sync.
-        Some(vec![
-            self.act(Action::Restore),
+        let resume = [
             Effect::Journal(JournalEntry::EarlyResume { yielded, at: now }),
             self.tell(What::Step(Step::Resuming)),
             self.act(Action::Resume),
-        ])
+        ];
+        Some(self.restore_unless_complete().into_iter().chain(resume).collect())
     }
 
     /// Whether the container runs here, or may, while its `Receipt` awaits the commit.

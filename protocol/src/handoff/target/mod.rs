@@ -242,11 +242,7 @@ impl Target {
                 self.bytes = bytes;
                 self.spans.send_ms = now.since(self.since);
                 let mut effects = vec![self.tell(What::Step(Step::Fetched))];
-                effects.extend(match self.resume_early(now) {
-                    Some(resume) => resume,
-                    None if self.completes_before_resume => self.complete(now),
-                    None => self.claim(now),
-                });
+                effects.extend(if self.completes_before_resume { self.complete(now) } else { self.take(now) });
                 effects
             }
             (Phase::Fetching, Input::Outcome(action @ Action::Fetch { .. }, Outcome::Failed(reason))) => {
@@ -262,7 +258,7 @@ impl Target {
                 self.spans.pull_ms = now.since(self.since);
                 self.bytes = self.bytes.plus(bytes);
                 let mut effects = vec![self.tell(What::Step(Step::Filled))];
-                effects.extend(self.claim(now));
+                effects.extend(self.take(now));
                 effects
             }
             (
@@ -338,6 +334,7 @@ impl Target {
                 self.retry = Some(now.after(AFTER_FAILURE));
                 vec![self.tell(What::Failed(action, reason))]
             }
+            (Phase::Filling, Input::Signal(Signal::Lost)) => vec![self.tell(What::SourceLost)],
             (Phase::Filling, Input::Tick) if self.max_dependency.is_some_and(|limit| now.since(self.since) > limit) => {
                 self.max_dependency.take().map(|limit| self.tell(What::Dependent(limit))).into_iter().collect()
             }
@@ -498,16 +495,24 @@ impl Target {
         vec![self.act(Action::Restore)]
     }
 
+    /// Takes a container that has all that its mode needs before the resume: at once in an early attempt, and else by the ledger.
+    fn take(&mut self, now: Time) -> Vec<Effect> {
+        self.resume_early(now).unwrap_or_else(|| self.claim(now))
+    }
+
+    /// Without post-copy the container is restored already. If a reboot has lost that copy, `Resume` restores it again.
+    fn restore_unless_complete(&self) -> Option<Effect> {
+        (!self.completes_before_resume).then(|| self.act(Action::Restore))
+    }
+
     fn claim(&mut self, now: Time) -> Vec<Effect> {
         self.enter(now, Phase::Claiming);
         let promise = self
             .yielded
             .clone()
             .map(|yielded| Effect::Journal(JournalEntry::Receipt { attempt: self.attempt, yielded }));
-        // Without post-copy the container is restored already. If a reboot has lost that copy, `Resume` restores it again.
-        let restore = (!self.completes_before_resume).then(|| self.act(Action::Restore));
         // A restored copy runs nothing, so the restore need not wait for the journal's sync.
-        restore.into_iter().chain(promise).chain(self.receipt()).collect()
+        self.restore_unless_complete().into_iter().chain(promise).chain(self.receipt()).collect()
     }
 
     fn resume(&mut self, now: Time) -> Vec<Effect> {

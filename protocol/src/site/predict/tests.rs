@@ -142,7 +142,8 @@ fn a_measured_link_and_a_lacking_image_count_in_the_total() {
 #[test]
 fn pages_that_are_placed_after_the_resume_add_no_downtime() {
     let downtime = |places_late| {
-        let basis = Basis { places_late, ..nearby(Footprint::default()) };
+        let mut basis = Basis { places_late, ..nearby(Footprint::default()) };
+        basis.facts.dirty_rate = Some(Bytes(1 << 20));
         Pace::default().forecast(NOW, Mode::PreCopy, MEMORY, MEMORY, Some(&basis)).downtime_ms.0
     };
     assert_eq!(downtime(false) - downtime(true), MEMORY.0 / PLACED_PER_MS);

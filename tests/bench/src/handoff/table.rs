@@ -20,7 +20,7 @@ const END: &str = "<!-- end of what is made -->";
 const PERCENTILE_FROM: usize = 100;
 
 /// In the order in which they follow each other.
-const SPANS: [&str; 5] = ["freeze", "collect", "send", "commit", "switch"];
+const SPANS: [&str; 6] = ["freeze", "collect", "send", "pull", "commit", "switch"];
 
 /// Of all that the journal holds. Writing to a string does not fail.
 pub fn tables(journal: &Journal) -> String {

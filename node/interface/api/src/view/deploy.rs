@@ -69,7 +69,7 @@ pub struct Deploy {
     #[serde(default = "stateful")]
     #[schema(value_type = String, example = "stateful")]
     pub kind: Kind,
-    /// The migration mode: `hybrid`, the default, `pre-copy`, `post-copy` or `stop-and-copy`; `restart` for a stateless
+    /// The migration mode: `pre-copy`, the default, `hybrid`, `post-copy` or `stop-and-copy`; `restart` for a stateless
     /// container.
     #[serde(default)]
     #[schema(value_type = Option<String>, example = "hybrid")]
@@ -136,6 +136,12 @@ pub struct Deploy {
 }
 
 impl Deploy {
+    /// The mode that the deployment names, or asks for by a limit on post-copy.
+    #[must_use]
+    pub fn asked_mode(&self) -> Option<Mode> {
+        self.mode.or((self.kind == Kind::Stateful && self.max_dependency_ms.0 > 0).then_some(Mode::Hybrid))
+    }
+
     /// Removes all but the name and the volumes that a copy must not have in common with its original.
     pub fn drop_exclusive_parts(&mut self, copy: &str) {
         (self.project, self.ports, self.aliases) = Default::default();

@@ -35,7 +35,7 @@ const SOURCES = [
   { value: "archive", label: "Upload an archive" },
 ];
 
-const MODES = [{ value: "", label: "Default" }, "hybrid", "pre-copy", "post-copy", "stop-and-copy"];
+const MODES = [{ value: "", label: "Default" }, "pre-copy", "hybrid", "post-copy", "stop-and-copy"];
 
 export default function Deploy() {
   return (

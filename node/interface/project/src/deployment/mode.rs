@@ -4,13 +4,12 @@ use clap::ValueEnum;
 use godwit_protocol::container::Mode;
 
 /// How the memory of a stateful container is migrated.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum MoveMode {
-    /// Pre-copy, then post-copy for the rest: the shortest downtime
-    #[default]
-    Hybrid,
     /// Copy while it runs, and the rest while it is frozen: no dependency on the source after the switch
     PreCopy,
+    /// Pre-copy, then post-copy for the rest: never slows the container down, but depends on the source for a moment
+    Hybrid,
     /// Resume at the target first, then copy: leaves the source soonest
     PostCopy,
     /// Copy while it is frozen: each page is sent once, with no dependency on the source after the switch

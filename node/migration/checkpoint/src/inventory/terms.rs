@@ -17,6 +17,9 @@ pub struct Terms {
     /// Whether the target verifies the checkpoint, so that the source must not send one that it would refuse.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_verified: bool,
+    /// Whether the target takes the images of TCP connections as [one file](crate::criu::socket_bundle).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub bundles_sockets: bool,
 }
 
 impl Terms {
@@ -29,7 +32,14 @@ impl Terms {
     /// The terms of a site, for a move that is not forced.
     #[must_use]
     pub const fn new(repairs: u16, criu_patches: u16) -> Self {
-        Self { repairs, criu_patches, is_forced: false, has_gpu_state: false, is_verified: false }
+        Self {
+            repairs,
+            criu_patches,
+            is_forced: false,
+            has_gpu_state: false,
+            is_verified: false,
+            bundles_sockets: false,
+        }
     }
 
     /// These terms, as far as another site supports them.

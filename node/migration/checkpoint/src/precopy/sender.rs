@@ -65,6 +65,8 @@ pub struct Progress {
     pub received: u64,
     /// Bytes of memory that the target lacks, as of the last scan.
     pub remaining: u64,
+    /// Bytes of memory that the target lacked at the last scan, before any of them were sent.
+    pub found: u64,
     /// Bytes per second that the tree dirtied between the last two scans; a page written repeatedly counts once.
     pub dirty_rate: u64,
     /// The measured throughput to the target, in bytes of memory per second; 0 until it is measured.
@@ -128,6 +130,7 @@ impl Sender {
             encoder,
             stage: Stage::Running,
             greeted: false,
+            is_urged: false,
             last: None,
             failure: None,
             progress: Progress::default(),
@@ -161,6 +164,12 @@ impl Sender {
     pub fn wait(&self, limit: Duration) -> Progress {
         let settled = |state: &State| state.progress.is_converged() || state.progress.failed;
         self.0.shared.wait(limit, settled).progress.clone()
+    }
+
+    /// Has all dirty pages sent in rounds without a pause from now on, also those that are written again and again.
+    pub fn urge(&self) {
+        self.0.shared.state.lock().is_urged = true;
+        self.0.shared.changed.notify_all();
     }
 
     /// Stops scanning and sending, and waits for a scan in progress. Call this right before the freeze: a thread can

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use godwit_checkpoint::criu::{Dump, Tree, packed};
+use godwit_checkpoint::criu::{Dump, Tree, packed, socket_bundle};
 use godwit_checkpoint::inventory::{
     Carried, ConnectionSurvey, Databases, InotifyQueues, Obstacle, Terms, UnixBacklogs, fleeting_losses,
 };
@@ -31,6 +31,8 @@ use crate::migration::file_sync::{FinalSync, tmpfs};
 use crate::migration::preflight::{self, GHOST_MAX};
 use crate::migration::process::Init;
 use crate::migration::rehearsal::Rehearsal;
+use crate::migration::throttle;
+use crate::migration::work_dir::WorkDir;
 use crate::{Deploy, ErrorKind, Frozen, Spec, State};
 
 /// How often a dump is tried that fails for a reason that may pass, and for how long the container runs in between.
@@ -125,6 +127,7 @@ pub(super) struct DumpJob {
     /// The pipes of its standard output and standard error.
     output: Vec<File>,
     rehearsal: Option<Rehearsal>,
+    work_dir: WorkDir,
     dir: PathBuf,
 }
 
@@ -200,6 +203,7 @@ impl Freeze<'_> {
                 stdio,
                 output,
                 rehearsal,
+                work_dir,
                 dir,
             })
         })
@@ -285,8 +289,16 @@ impl Freeze<'_> {
     ) -> Result<Millis, ErrorKind> {
         let (container, started, log, dir) =
             (self.deploy.container, captured.started, self.found.log.clone(), self.dir.clone());
-        let engine = self.containers.engine.clone();
-        let finished = on_thread(move || captured.complete(&*engine, container, precopy, &log, &dir)).await?;
+        let (engine, bundles_sockets) = (self.containers.engine.clone(), self.terms.bundles_sockets);
+        let finished = on_thread(move || {
+            let finished = captured.complete(&*engine, container, precopy, &log, &dir)?;
+            if bundles_sockets {
+                let images = dir.join(IMAGES);
+                socket_bundle::pack(&images).map_err(ErrorKind::io("bundle the connections in", &images))?;
+            }
+            Ok(finished)
+        })
+        .await?;
         let stop_ms = millis(started);
         self.containers.precopies().extend(finished.map(|finished| (container, finished)));
         Ok(stop_ms)
@@ -349,13 +361,16 @@ impl DumpJob {
             stdio,
             output,
             rehearsal,
+            work_dir,
             dir,
         } = self;
         backlogs.drain();
         let pid = init.pid;
         let listing = std::thread::spawn(move || outbound::of(range, address.0, outbound::has_ipv6_sockets(pid)));
-        if !inotify.is_empty() {
+        if !inotify.is_empty() || throttle::is_lowered(&work_dir) {
             prepared.freeze()?;
+            // CRIU's parasite runs within the container's quota. Before the freeze, a container would catch up on its writes.
+            throttle::lift(&work_dir)?;
             preflight::refuse_losses(inotify.losses(), terms)?;
         }
         prepared.capture()?;

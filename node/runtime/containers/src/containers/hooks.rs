@@ -104,7 +104,7 @@ pub(super) fn leave_to_hook(deploy: &Deploy, obstacles: &mut [Obstacle]) {
     }
 }
 
-fn has_steps(deploy: &Deploy) -> bool {
+pub(super) fn has_steps(deploy: &Deploy) -> bool {
     deploy.gpu > 0 || !deploy.options.host.hooks.is_empty()
 }
 

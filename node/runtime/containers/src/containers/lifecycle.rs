@@ -104,6 +104,7 @@ impl Containers {
             self.image_book.note_use(spec.image.id, spec.image.reference.as_str());
             self.book_ports(&spec.deploy).await?;
             let _recorded = self.record_member(&spec.deploy).await?;
+            self.release_mark(spec.deploy.container).remove();
             let id = self.engine.create(spec).await?;
             self.enclose_or_remove(spec.deploy.container, id).await
         }
@@ -274,6 +275,7 @@ impl Containers {
         self.forget_after_move(container);
         super::kept_volumes::forget_removal(&self.config.state, container);
         self.clear_stopped_flag(container);
+        self.release_mark(container).remove();
         self.forget_move(container)?;
         self.unbook_ports(container).await?;
         self.forget_member(container).await?;

@@ -252,8 +252,8 @@ impl MigrationOps for Containers {
         Box::pin(within("receive the memory of", Some(container), TRANSFER, receive))
     }
 
-    fn precopy_remaining(&self, container: ContainerId) -> Answer<'_, Option<Millis>> {
-        Box::pin(std::future::ready(Ok(self.precopy_time_remaining(container))))
+    fn converge(&self, container: ContainerId) -> Answer<'_, Option<Millis>> {
+        Box::pin(within("converge", Some(container), MOVE, self.converge_precopy(container)))
     }
 
     fn freeze(&self, container: ContainerId, dir: PathBuf) -> Answer<'_, Frozen> {
@@ -279,13 +279,22 @@ impl MigrationOps for Containers {
 
     fn await_postcopy(&self, container: ContainerId, dir: PathBuf, pages: PathBuf) -> Answer<'_, Filled> {
         // No deadline: the source may be unreachable for days, and a repeated call would find this one still at work.
-        let fill = self.complete_postcopy(container, dir, pages, Completion::InPlace);
+        let fill = self.complete_arrival(container, dir, pages, Completion::InPlace);
         Box::pin(within("fill", Some(container), Duration::MAX, fill))
     }
 
     fn await_pages_here(&self, container: ContainerId, dir: PathBuf, pages: PathBuf) -> Answer<'_, Filled> {
-        let fill = self.complete_postcopy(container, dir, pages, Completion::Here);
+        let fill = self.complete_arrival(container, dir, pages, Completion::Here);
         Box::pin(within("fill", Some(container), Duration::MAX, fill))
+    }
+
+    fn note_source_lost(&self, container: ContainerId) -> Answer<'_, ()> {
+        Box::pin(within(
+            "fill",
+            Some(container),
+            MOVE,
+            std::future::ready(self.target_work_dir(container).note_source_lost()),
+        ))
     }
 
     fn thaw(&self, container: ContainerId) -> Answer<'_, Resumed> {

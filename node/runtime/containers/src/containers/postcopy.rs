@@ -96,7 +96,7 @@ impl Containers {
     }
 
     /// The exit code of a container whose first process is gone; none if its engine still lists it as running after a while.
-    async fn await_exit_code(&self, found: &Container) -> Result<Option<i64>, ErrorKind> {
+    pub(super) async fn await_exit_code(&self, found: &Container) -> Result<Option<i64>, ErrorKind> {
         let until = tokio::time::Instant::now() + NOTICING;
         loop {
             match self.engine.inspect(&found.id).await?.state {
@@ -167,7 +167,7 @@ async fn pause_or_unpause(engine: &dyn Engine, found: &Container, news: SourceEv
 
 /// Who waits for a page inside a system call cannot be frozen. An engine that has given up on that takes the container
 /// for one that runs, and runc may have left its cgroup to be frozen.
-fn thaw(cgroups: &[PathBuf]) {
+pub(super) fn thaw(cgroups: &[PathBuf]) {
     for cgroup in cgroups {
         // By the version of cgroups: there is one of them at most.
         let _ = fs::write(cgroup.join("cgroup.freeze"), "0");
@@ -185,7 +185,7 @@ pub(super) fn is_frozen_by_cgroup(found: &Container) -> bool {
 }
 
 /// Of a container that runs.
-fn cgroups_of(found: &Container) -> Vec<PathBuf> {
+pub(super) fn cgroups_of(found: &Container) -> Vec<PathBuf> {
     let seen = found.pid.and_then(|first| ContainerView::by(first.cast_signed()).ok());
     seen.map_or_else(Vec::new, |seen| seen.cgroups())
 }

@@ -17,9 +17,9 @@ use serde::{Deserialize, Serialize};
 use super::{Containers, millis};
 use crate::blocking::on_thread;
 use crate::disk::{read_json, write_json};
-use crate::migration::dump;
 use crate::migration::process::Init;
 use crate::migration::work_dir::WorkDir;
+use crate::migration::{dump, throttle};
 use crate::{ErrorKind, Resumed, Spec, State};
 
 /// The state of a pre-copy from this site.
@@ -78,16 +78,6 @@ impl Containers {
         (progress.rounds > 0).then_some((progress.copied - in_flight, progress.remaining + in_flight))
     }
 
-    /// How long it would take to look once more and send what the target still lacks of memory that was pre-copied, as of the
-    /// last look.
-    pub(super) fn precopy_time_remaining(&self, container: ContainerId) -> Option<Millis> {
-        let precopies = self.precopies();
-        let Some(Precopy::Running(sender)) = precopies.get(&container) else { return None };
-        let progress = sender.progress();
-        let look = Millis(progress.look.as_millis().try_into().unwrap_or(u64::MAX));
-        (progress.link > 0).then(|| look.plus(Millis(progress.remaining.saturating_mul(1000) / progress.link)))
-    }
-
     /// A stream on which one of the trees of a running container is sent, and kept up to date.
     pub(super) async fn serve_files(&self, container: ContainerId) -> Result<UnixStream, ErrorKind> {
         let found = self.expect_carried(container).await?;
@@ -117,8 +107,9 @@ impl Containers {
     }
 
     pub(super) async fn thaw_from(&self, container: ContainerId) -> Result<Resumed, ErrorKind> {
-        self.stop_precopy(container).await?;
         let work_dir = self.work_dir(container);
+        throttle::lift(&work_dir)?;
+        self.stop_precopy(container).await?;
         let Some(found) = self.find(container).await? else {
             self.set_frozen(container, false)?;
             work_dir.clear();

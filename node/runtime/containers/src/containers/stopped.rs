@@ -13,15 +13,19 @@ use super::Containers;
 use crate::engine::Container;
 use crate::{ErrorKind, State};
 
+/// The exit code that engines give a container which ran when its machine lost its power.
+const POWER_CUT: i64 = 255;
+
 impl Containers {
     pub(super) fn stopped_flag(&self, container: ContainerId) -> PathBuf {
         self.config.state.join("stopped").join(container.to_string())
     }
 
-    /// A container as the engine has it, but as one that has exited if it was created so.
+    /// A container as the engine has it, but as one that has exited if it was created so, or has run before a power cut that the engine knows nothing of.
     pub(super) fn with_stopped_flag(&self, container: ContainerId, found: Container) -> Container {
         let flag = (found.state == State::Prepared).then(|| fs::read_to_string(self.stopped_flag(container)).ok());
-        match flag.flatten().and_then(|code| code.parse().ok()) {
+        let has_run = found.state == State::Prepared && self.release_mark(container).is_of_earlier_boot();
+        match flag.flatten().and_then(|code| code.parse().ok()).or(has_run.then_some(POWER_CUT)) {
             Some(code) => Container { state: State::Ended { code }, ..found },
             None => found,
         }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use godwit_checkpoint::criu::packed;
+use godwit_checkpoint::criu::{packed, socket_bundle};
 use godwit_checkpoint::pages;
 use godwit_dataplane::{Range, outbound};
 use godwit_options::error::chain;
@@ -96,7 +96,8 @@ impl Containers {
             self.engine.check_arrival(spec).await?;
             self.create(spec, Some(dir.to_owned())).await?;
         }
-        Ok(())
+        let mark = self.release_mark(spec.deploy.container);
+        on_thread(move || mark.create()).await
     }
 
     /// Whether a container that an earlier call has created verifies its checkpoint, if the present source calls for that.
@@ -285,6 +286,7 @@ impl Containers {
         let started = Instant::now();
         let pending = self.restore_and_hold(found, spec, dir, pages).await?;
         let copy_ms = millis(started);
+        self.cancel_on_failure(&[container], self.mark_release(container, found)).await?;
         self.release_processes(container, found, &pending).await?;
 
         // The container runs, whatever fails below.
@@ -368,7 +370,7 @@ impl Arrival {
     pub(super) fn load(&self, files: Option<Incoming>) -> Result<(Option<Replay>, Box<dyn pages::Store>), ErrorKind> {
         let images = self.dir.join(IMAGES);
         std::thread::scope(|scope| {
-            let unpacking = scope.spawn(|| packed::unpack(&images));
+            let unpacking = scope.spawn(|| packed::unpack(&images).and_then(|()| socket_bundle::unpack(&images)));
             let filling = scope.spawn(|| self.apply_tmpfs());
             let loaded = (self.apply_files_and_log(files)?, self.load_local_pages()?);
             filling.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;

@@ -37,6 +37,10 @@ const STARTING: Duration = Duration::from_secs(10);
 /// Capturing takes tens of milliseconds; a container that cannot be captured by then goes on.
 const CAPTURING: Duration = Duration::from_secs(10);
 
+/// The further time for each descriptor of the container, most of which are TCP connections if there are many: some ten times what
+/// CRIU needs for one on an idle machine.
+const FOR_DESCRIPTOR: Duration = Duration::from_millis(2);
+
 /// Ending or letting go.
 const SETTLING: Duration = Duration::from_secs(10);
 
@@ -46,6 +50,8 @@ pub struct PreparedDump {
     holder: Holder,
     /// Of the container. It has no System V objects that would have to travel.
     without_sysv_objects: Option<u32>,
+    /// The time that the dump may take.
+    capturing: Duration,
 }
 
 impl PreparedDump {
@@ -65,7 +71,7 @@ impl PreparedDump {
         let (criu, without_sysv_objects) = criu_for(criu, dump.pid)?;
         let mut holder = Holder::start(helpers::hold(&socket), &socket, &criu, soon(STARTING))?;
         holder.ready(dump, soon(CAPTURING))?;
-        Ok(Self { holder, without_sysv_objects })
+        Ok(Self { holder, without_sysv_objects, capturing: capturing(dump.pid)? })
     }
 
     /// Freezes the container ahead of [`Self::capture`]. [`resume`] undoes that.
@@ -81,7 +87,7 @@ impl PreparedDump {
     /// # Errors
     /// [`ErrorKind::Criu`] says what cannot be captured; the container runs on.
     pub fn capture(mut self) -> Result<(), ErrorKind> {
-        match self.holder.hold(soon(CAPTURING)) {
+        match self.holder.hold(soon(self.capturing)) {
             Ok(_) if self.without_sysv_objects.map_or(Ok(false), has_sysv_objects)? => {
                 self.holder.abort(soon(SETTLING))?;
                 Err(new_sysv_objects())
@@ -94,6 +100,13 @@ impl PreparedDump {
             Err(error) => Err(error.into()),
         }
     }
+}
+
+/// The time that the dump of a container may take.
+fn capturing(pid: u32) -> Result<Duration, ErrorKind> {
+    let open = |pid| fs::read_dir(format!("/proc/{pid}/fd")).map_or(0, Iterator::count);
+    let count: usize = Tree::of(pid)?.pids().map(open).sum();
+    Ok(CAPTURING + FOR_DESCRIPTOR.saturating_mul(count.try_into().unwrap_or(u32::MAX)))
 }
 
 /// CRIU in the namespaces that it shares with a container, and that container's pid if it has no System V objects.
@@ -114,6 +127,7 @@ fn new_sysv_objects() -> ErrorKind {
 pub struct BriefDump {
     ready: Ready,
     without_sysv_objects: Option<u32>,
+    capturing: Duration,
 }
 
 impl BriefDump {
@@ -123,7 +137,8 @@ impl BriefDump {
     /// [`ErrorKind::Checkpoint`].
     pub fn ready(criu: &Path, dump: Dump) -> Result<Self, ErrorKind> {
         let (criu, without_sysv_objects) = criu_for(criu, dump.pid)?;
-        Ok(Self { ready: criu.dumper()?.ready(dump, soon(CAPTURING))?, without_sysv_objects })
+        let capturing = capturing(dump.pid)?;
+        Ok(Self { ready: criu.dumper()?.ready(dump, soon(CAPTURING))?, without_sysv_objects, capturing })
     }
 
     /// Dumps the container, runs `while_frozen`, and resumes the container.
@@ -147,7 +162,7 @@ impl BriefDump {
     ) -> Result<T, ErrorKind> {
         let pids: Vec<_> = dumps.iter().filter_map(|dump| dump.without_sysv_objects).collect();
         let (mut held, mut dumped) = (Vec::new(), Ok(()));
-        for one in side_by_side(dumps, |dump| Ok(dump.ready.hold(soon(CAPTURING))))? {
+        for one in side_by_side(dumps, |dump| Ok(dump.ready.hold(soon(dump.capturing))))? {
             dumped = dumped.and(one.map(|one| held.push(one)));
         }
         let check = |pid| if has_sysv_objects(pid)? { Err(new_sysv_objects()) } else { Ok(()) };

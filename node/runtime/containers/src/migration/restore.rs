@@ -380,12 +380,18 @@ impl PendingRestore {
             return Ok(Progress { finished: true, ..Progress::default() });
         }
         loop {
-            let service = self.service();
+            let mut service = self.service();
             let Some(running) = service.as_ref() else {
                 return Err(ErrorKind::Pages("the page service is not running".into(), None));
             };
             if running.ended() {
                 break;
+            }
+            if running.remote_pages().is_some_and(|pages| pages > 0) && self.work_dir.is_source_lost() {
+                fs::write(self.work_dir.lost(), "").map_err(ErrorKind::io("write", &self.work_dir.lost()))?;
+                // The guard kills the processes.
+                service.take().into_iter().for_each(Service::abandon);
+                return Err(ErrorKind::PagesLost);
             }
             let event = running.event(Duration::ZERO);
             // Before the wait: whoever gives the container up would hardly ever get it else.
@@ -502,6 +508,7 @@ impl PendingRestore {
     pub fn begin(&self) {
         let _ = fs::remove_file(self.lock());
         let _ = fs::remove_file(self.work_dir.detached());
+        let _ = fs::remove_file(self.work_dir.source_lost());
         pages::dismiss(&self.work_dir.guard());
     }
 

@@ -230,18 +230,19 @@ impl MemberSaver {
 }
 
 impl SaverState {
-    /// Sends what has changed in running containers, until little is left.
+    /// Sends what has changed in running containers, until little is left or the rounds stop shrinking.
     pub fn catch_up(&mut self, with_memory: bool) -> Result<(), ErrorKind> {
         if with_memory && !self.is_tracking {
             self.each_memory(MemorySaver::untracked_round)?;
         }
+        let mut before = u64::MAX;
         for _ in 0..ROUNDS_MAX {
             let mut bytes = self.round_of_files(Moment::Running)?;
             if with_memory && self.is_tracking {
                 bytes += self.each_memory(MemorySaver::round)?.iter().sum::<u64>();
             }
             self.sender.flush().map_err(ErrorKind::Pack)?;
-            if bytes < LITTLE {
+            if bytes < LITTLE || !super::has_gained(std::mem::replace(&mut before, bytes), bytes) {
                 break;
             }
         }

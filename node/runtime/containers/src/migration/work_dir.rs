@@ -84,6 +84,30 @@ impl WorkDir {
         }
     }
 
+    /// Notes that the source of an arriving container has lost its frozen copy.
+    ///
+    /// # Errors
+    /// [`ErrorKind::Io`].
+    pub fn note_source_lost(&self) -> Result<(), ErrorKind> {
+        if self.lost.exists() {
+            // A reboot has taken the directory.
+            self.make()?;
+        }
+        match fs::write(self.source_lost(), "") {
+            // Without the directory, the container waits for no page.
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(ErrorKind::io("write in", &self.root)(error)),
+            _ => Ok(()),
+        }
+    }
+
+    pub(crate) fn is_source_lost(&self) -> bool {
+        self.source_lost().exists()
+    }
+
+    pub(crate) fn source_lost(&self) -> PathBuf {
+        self.root.join("source-lost")
+    }
+
     /// There while the container stands because its source is silent.
     #[must_use]
     pub fn stands(&self) -> PathBuf {

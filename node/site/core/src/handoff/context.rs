@@ -93,7 +93,10 @@ impl Failure {
             Self::Engine(godwit_containers::Error { cause: ErrorKind::Obstacle(obstacle), .. }) => Some(obstacle.kind),
             _ => None,
         };
+        let is_gone =
+            matches!(&self, Self::Engine(error) if matches!(error.cause, ErrorKind::NotRunning | ErrorKind::Absent));
         match (action, kind) {
+            (Action::Freeze { .. }, _) if is_gone => Outcome::Lost(self.into()),
             (Action::Serve { .. }, Some(ObstacleKind::Terms))
             | (Action::Freeze { .. }, Some(ObstacleKind::Verifier)) => Outcome::Unfit(self.into()),
             _ => Outcome::Failed(self.into()),

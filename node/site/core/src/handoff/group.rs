@@ -21,7 +21,7 @@ use tracing::warn;
 use super::context::{Context, Failure, make};
 use super::streams::Which;
 use super::target::RESUME_TRIES;
-use super::{Order, Preparation, Step};
+use super::{Haste, Order, Preparation, Step};
 
 /// The file of a handoff's members. The ledger's may have changed when a site that was offline cleans up.
 const MEMBERS: &str = "members.json";
@@ -82,7 +82,7 @@ impl<'a> GroupTask<'a> {
         match *step {
             Step::Serve { target, mode, terms, files } => self.serve(target, mode, terms, files).await,
             Step::Prepare(ref preparation) => self.prepare(preparation).await,
-            Step::Freeze { target, mode, max_downtime } => self.freeze(target, mode, max_downtime).await,
+            Step::Freeze { target, mode, haste } => self.freeze(target, mode, haste).await,
             Step::Fetch { source, root } => context.fetch(offer, source, root).await,
             Step::Restore { .. } => Ok(self.step(GroupStep::Restore).await.map(|_| Outcome::Restored)?),
             Step::Resume { .. } => Ok(self.resume().await),
@@ -198,18 +198,11 @@ impl<'a> GroupTask<'a> {
     }
 
     // H5
-    async fn freeze(&self, target: SiteId, mode: Mode, max_downtime: Option<Millis>) -> Result<Outcome, Failure> {
+    async fn freeze(&self, target: SiteId, mode: Mode, haste: Haste) -> Result<Outcome, Failure> {
         let (context, dir) = (self.context, self.context.memory(self.offer));
         make(&dir).await?;
-        let turn = context.turns.take(self.offer).await;
-        if let Some(max_downtime) = max_downtime.filter(|_| mode == Mode::PreCopy) {
-            let left = first_error(
-                join_all(self.members.iter().map(|one| context.runtime.precopy_remaining(one.container))).await,
-            )?;
-            if let Some(left) = left.into_iter().flatten().max().filter(|left| *left > max_downtime) {
-                return Err(Failure::TooMuchLeft { left, max_downtime });
-            }
-        }
+        let containers = Vec::from_iter(self.members.iter().map(|member| member.container));
+        let turn = context.await_freeze(self.offer, &containers, mode, haste).await?;
         let (freeze, collect) =
             self.step(GroupStep::Freeze).await?.map_or((Millis(0), Millis(0)), |it| (it.stop_ms, it.copy_ms));
         turn.end_after(Duration::from_millis(freeze.0) * super::source::RESTORE_IN_DUMPS);

@@ -40,7 +40,7 @@ use godwit_protocol::handoff::{Outcome, Task};
 use godwit_protocol::record::bid::Reason;
 use godwit_protocol::{ContainerId, ImageId, OfferId, SiteId};
 use image_store::Images;
-pub use order::{Guard, Incoming, Order, Permit, Preparation, Step};
+pub use order::{Guard, Haste, Incoming, Order, Permit, Preparation, Step};
 use tokio::sync::mpsc;
 use tracing::{info, warn};
 
@@ -135,7 +135,7 @@ impl Tasks {
     /// Queues a task of a container.
     pub fn start(&mut self, order: Order) {
         // These actions follow the end of any earlier attempt. Cancel its transfers, so that they do not block the queue.
-        if matches!(order.step, Step::Discard { .. } | Step::Serve { .. }) {
+        if matches!(order.step, Step::Discard { .. } | Step::Serve { .. } | Step::Thaw) {
             self.context.end(order.task.offer).cancel();
         }
         self.queue(order.task.container, Job::Do(Box::new(order)));
@@ -284,9 +284,7 @@ impl Context {
                 self.serve(offer, container, mode, terms, files, target).await
             }
             Step::Prepare(ref preparation) => self.prepare(offer, container, preparation).await,
-            Step::Freeze { target, mode, max_downtime } => {
-                self.freeze(offer, container, mode, max_downtime, target).await
-            }
+            Step::Freeze { target, mode, haste } => self.freeze(offer, container, mode, haste, target).await,
             Step::Fetch { source, root } => self.fetch(offer, source, root).await,
             Step::Restore { .. } => self.restore(offer, container).await,
             Step::Resume { .. } => Ok(self.resume(offer, container).await),

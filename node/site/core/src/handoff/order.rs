@@ -36,11 +36,10 @@ pub enum Step {
         files: Option<FilePlan>,
     },
     Prepare(Preparation),
-    /// `max_downtime` is the tightest limit of any member.
     Freeze {
         target: SiteId,
         mode: Mode,
-        max_downtime: Option<Millis>,
+        haste: Haste,
     },
     Fetch {
         source: SiteId,
@@ -66,6 +65,15 @@ pub enum Step {
     },
     Thaw,
     Release,
+}
+
+/// What bounds the time before a freeze, and its length.
+#[derive(Clone, Copy, Debug)]
+pub enum Haste {
+    /// A drain has a deadline: the container is frozen at once, for however long.
+    Deadline,
+    /// The freeze waits for the pre-copy to converge, and has the tightest limit of downtime that any member has.
+    Within(Option<Millis>),
 }
 
 impl Step {

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use futures::future::join_all;
+use futures::future::{join_all, try_join_all};
 use godwit_checkpoint::inventory::Terms;
 use godwit_chunks::{Part, PartKey};
 use godwit_containers::ErrorKind;
@@ -12,7 +12,9 @@ use godwit_protocol::container::Mode;
 use godwit_protocol::handoff::Outcome;
 use godwit_protocol::{ContainerId, Millis, OfferId, SiteId};
 
+use super::Haste;
 use super::context::{Context, Failure, make, remove};
+use super::freeze_turns::Turn;
 
 /// The approximate time to send, commit and restore a checkpoint, as a multiple of the time to dump it.
 pub(super) const RESTORE_IN_DUMPS: u32 = 3;
@@ -65,7 +67,7 @@ impl Context {
         offer: OfferId,
         container: ContainerId,
         mode: Mode,
-        max_downtime: Option<Millis>,
+        haste: Haste,
         target: SiteId,
     ) -> Result<Outcome, Failure> {
         let dir = self.memory(offer);
@@ -74,19 +76,32 @@ impl Context {
         let (freeze, copy) = if dir.join("frozen.json").exists() {
             (Millis(0), Millis(0))
         } else {
-            let turn = self.turns.take(offer).await;
-            if let Some(max_downtime) = max_downtime.filter(|_| mode == Mode::PreCopy) {
-                let left = self.runtime.precopy_remaining(container).await?;
-                if let Some(left) = left.filter(|left| *left > max_downtime) {
-                    return Err(Failure::TooMuchLeft { left, max_downtime });
-                }
-            }
+            let turn = self.await_freeze(offer, &[container], mode, haste).await?;
             let frozen = self.runtime.freeze(container, dir.clone()).await?;
             turn.end_after(Duration::from_millis(frozen.stop_ms.0) * RESTORE_IN_DUMPS);
             (frozen.stop_ms, frozen.copy_ms)
         };
         self.leaving.insert(offer, container, mode);
         self.publish_checkpoint(offer, target, freeze, copy).await
+    }
+
+    /// Waits until little memory is left for the freeze, and for the offer's turn. Fails if what is left exceeds the limit of downtime.
+    pub(super) async fn await_freeze(
+        &self,
+        offer: OfferId,
+        containers: &[ContainerId],
+        mode: Mode,
+        haste: Haste,
+    ) -> Result<Turn, Failure> {
+        let (Mode::PreCopy, Haste::Within(max_downtime)) = (mode, haste) else {
+            return Ok(self.turns.take(offer).await);
+        };
+        let converging = try_join_all(containers.iter().map(|container| self.runtime.converge(*container)));
+        let left = self.unless_ended(offer, converging).await??;
+        match left.into_iter().flatten().max().zip(max_downtime) {
+            Some((left, max_downtime)) if left > max_downtime => Err(Failure::TooMuchLeft { left, max_downtime }),
+            _ => Ok(self.turns.take(offer).await),
+        }
     }
 
     pub(super) async fn publish_checkpoint(

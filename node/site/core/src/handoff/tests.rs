@@ -73,7 +73,8 @@ impl MigrationOps for Silent {
         prepare(ContainerId, PathBuf, PathBuf) -> Spec;
         send_precopy(ContainerId, Mode) -> UnixStream;
         receive_precopy(ContainerId, PathBuf) -> ();
-        precopy_remaining(ContainerId) -> Option<Millis>;
+        converge(ContainerId) -> Option<Millis>;
+        note_source_lost(ContainerId) -> ();
         freeze(ContainerId, PathBuf) -> Frozen;
         pages(ContainerId) -> UnixStream;
         restore(ContainerId, PathBuf, PathBuf) -> ();

@@ -359,6 +359,7 @@ impl History {
                 ("dependent", format!("the container has depended on its source for longer than {limit}"))
             }
             What::Unclear(reason) => ("unclear", format!("the copy may have run: {}", say(reason))),
+            What::SourceLost => ("source-lost", "the source has lost its frozen copy".to_owned()),
         };
         let site = self.site(&me);
         let entry = self.offers.get_mut(&offer)?;

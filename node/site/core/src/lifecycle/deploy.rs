@@ -29,7 +29,7 @@ use crate::activity::{Activity, Claim};
 use crate::admission::Way;
 use crate::failover::checkpoint_file::Restoration;
 use crate::failover::{protection_for, remember_home};
-use crate::lifecycle::updates::attributes::{derive, with_mode};
+use crate::lifecycle::updates::attributes::derive;
 use crate::loop_core::LoopCore;
 use crate::problem::{engine, stopping, unwelcome};
 use crate::{constraints, spec};
@@ -291,5 +291,5 @@ pub fn first_attributes(
     let attributes = urgency.iter().fold(attributes, Attributes::with);
     let attributes = admission::pod_home(core, deploy).iter().fold(attributes, Attributes::with);
     let attributes = constraints::attach(zones::with_network(state, attributes, deploy.shared_network), allowed)?;
-    derive(core, with_mode(attributes, deploy)?, deploy)
+    derive(core, attributes, deploy)
 }

@@ -112,7 +112,12 @@ pub(super) fn place(core: &LoopCore, deploy: &mut Deploy, id: ContainerId) -> Re
     let Some(name) = deploy.options.group.as_ref().map(|group| Text::clipped(&group.name)) else { return Ok(None) };
     let state = core.ledger.state();
     let leader = leader(&core.context, state, deploy).unwrap_or(id);
-    deploy.mode = state.container(&leader).map(|known| known.register.profile.mode).or(deploy.mode);
+    if let Some(mode) = state.container(&leader).map(|known| known.register.profile.mode) {
+        deploy.mode = Some(mode);
+        if !mode.uses_postcopy() {
+            deploy.max_dependency_ms = Default::default();
+        }
+    }
     Ok(Some(GroupMember { name, leader, network: provider(core, deploy)? }))
 }
 

@@ -153,8 +153,10 @@ impl Fleets {
     /// Repeats the checks of the site that has defined a revision. The digest alone proves nothing: that site wrote both.
     fn is_as_recorded(&self, fleet: &Fleet, FleetRevision { release, .. }: &FleetRevision, deploy: &Deploy) -> bool {
         let state = self.context.ledger.borrow().clone();
+        // The record has the default mode of the release that defined the fleet.
+        let with_mode = Deploy { mode: deploy.mode.or(Some(release.profile.mode)), ..deploy.clone() };
         deploy.fleet_obstacle(!matches!(fleet.terms.rule, Rule::Replicas(_))).is_none()
-            && split(deploy.clone(), Assigned::placeholder()).1.profile == release.profile
+            && split(with_mode, Assigned::placeholder()).1.profile == release.profile
             && attributes::records(&self.context, &state, &release.attributes, deploy)
     }
 

@@ -1,7 +1,10 @@
 //! Performs the effects of the site state machine and of the replica, in order.
 
+use std::sync::Arc;
+
 use godwit_api::acting;
 use godwit_api::request::Notice;
+use godwit_containers::traits::MigrationOps;
 use godwit_daemon_core::gossip::publish;
 use godwit_daemon_core::history::describe::say;
 use godwit_daemon_core::loop_core::Fatal;
@@ -72,6 +75,8 @@ impl Host {
                     self.context.send(to, DirectMessage::Yield(signed.into_signed()));
                     early::send_behind_yield(&self.core, body.offer);
                 }
+                Effect::Say { to, word: DirectMessage::Early(message) }
+                    if !message.suits_release_4() && !orders::has_release_5(&self.core, &to) => {}
                 Effect::Say { to, word: message } => self.context.send(to, message),
                 Effect::Do(task) => {
                     let guard = self.failover.guard_of(&self.core, &task);
@@ -146,6 +151,15 @@ impl Host {
         let is_source = state.offer(&told.offer).is_some_and(|auction| auction.source == self.context.me);
         let alert = match &told.what {
             What::Step(_) => return,
+            What::SourceLost => {
+                let leader = state.offer(&told.offer).map(|auction| auction.body.container);
+                for member in leader.iter().flat_map(|leader| state.group_members(leader)) {
+                    let runtime = Arc::clone(&self.context.runtime);
+                    // The source repeats its word, so a failure needs no retry.
+                    tokio::spawn(async move { drop(runtime.note_source_lost(member).await) });
+                }
+                return;
+            }
             What::Failed(action, reason) => {
                 warn!(offer = %told.offer.short(), ?action, reason = say(reason), "a step of a handoff failed");
                 return;

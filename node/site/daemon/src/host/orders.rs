@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use godwit_checkpoint::inventory::Terms;
 use godwit_containers::containers::FilePlan;
-use godwit_daemon_core::handoff::{Arrival, Guard, Incoming, Order, Preparation, Step, image_transfer, terms};
+use godwit_daemon_core::handoff::{Arrival, Guard, Haste, Incoming, Order, Preparation, Step, image_transfer, terms};
 use godwit_daemon_core::loop_core::LoopCore;
 use godwit_options::clock::now;
 use godwit_protocol::container::{Kind, Mode};
@@ -31,9 +31,9 @@ pub(super) fn of(core: &LoopCore, task: &Task, guard: Arc<dyn Guard>) -> Order {
         Action::Prepare { source } => Step::Prepare(preparation(core, task, source, mode)),
         Action::Freeze { target } => {
             let limits = members.iter().filter_map(|(id, _)| Some(profile(id)?.max_downtime_ms));
-            let limits = limits.filter(|_| !core.site.is_without_postcopy(&task.offer));
-            let mode = core.site.mode_towards(&target, mode);
-            Step::Freeze { target, mode, max_downtime: limits.filter(|limit| *limit > Millis(0)).min() }
+            let within = Haste::Within(limits.filter(|limit| *limit > Millis(0)).min());
+            let haste = if core.site.is_without_postcopy(&task.offer) { Haste::Deadline } else { within };
+            Step::Freeze { target, mode: core.site.mode_towards(&target, mode), haste }
         }
         Action::Fetch { source, root } => Step::Fetch { source, root },
         Action::Restore => Step::Restore { source },
@@ -101,14 +101,18 @@ fn file_plan(core: &LoopCore, task: &Task, target: &SiteId) -> Option<FilePlan> 
     let sleep =
         files.is_asleep.then_some(godwit_containers::containers::SleepPlan { keeps_memory: files.keeps_memory() });
     let other = if *target == core.context.me { state.offer(&task.offer)?.source } else { *target };
-    let software = core.site.announced(now(), &other).and_then(|attributes| attributes.get::<Software>());
-    let others_rules = software.map_or(state.rules(), |its| its.newest_rules.max(state.rules()));
     Some(FilePlan {
         sleep,
         is_stopped: files.is_stopped,
         has_layer: is_stateful(core, task) && !drops_layer,
-        has_unnamed_volumes: others_rules >= RELEASE_5_RULES,
+        has_unnamed_volumes: has_release_5(core, &other),
     })
+}
+
+/// Whether a site is known to run 0.5.0 or later.
+pub(super) fn has_release_5(core: &LoopCore, site: &SiteId) -> bool {
+    let software = core.site.announced(now(), site).and_then(|attributes| attributes.get::<Software>());
+    core.ledger.committed().rules().max(software.map_or(0, |its| its.newest_rules)) >= RELEASE_5_RULES
 }
 
 /// The terms of an attempt, by the winner's bid. For a bid without attributes its announcement counts.
@@ -125,5 +129,6 @@ fn terms_with(core: &LoopCore, target: &SiteId, task: &Task) -> Terms {
     let is_of_other = !state.are_of_one_operator(target, &core.context.me);
     terms.is_verified = *target != core.context.me && terms::verifies(&announced, is_of_other);
     terms.has_gpu_state = way == Some(MoveWay::Driver);
+    terms.bundles_sockets = has_release_5(core, target);
     terms
 }

@@ -6,11 +6,13 @@ use clap::Args;
 use godwit_api::view::{Deploy, Revise};
 use godwit_options::{HealthCheck, MoveHooks, OnDrain, PORT_HOME, Restart};
 use godwit_project::deployment::backup::ScheduleArgs;
+use godwit_project::deployment::mode::MoveMode;
 use godwit_project::deployment::ports::{self, PortMapping};
 use godwit_project::deployment::{limits, run_options};
 use godwit_project::terminal::error::CliError;
 use godwit_project::terminal::input;
 use godwit_protocol::bounded::Text;
+use godwit_protocol::container::Mode;
 use godwit_protocol::{Bytes, MilliCpu, Millis};
 use serde_json::{Map, Value, json};
 
@@ -123,6 +125,9 @@ struct LiveArgs {
     /// Keep its ports at this site wherever it runs, in place of the site that deployed it
     #[arg(long, value_name = "SITE", group = "change")]
     port_home: Option<String>,
+    /// How its memory is migrated. A group and a protected container keep their mode
+    #[arg(long, value_enum, value_name = "MODE", group = "change")]
+    mode: Option<MoveMode>,
     /// How a drain may move it
     #[arg(long, value_enum, value_name = "HOW", group = "change")]
     on_drain: Option<OnDrain>,
@@ -187,6 +192,7 @@ impl RevisionArgs {
 
     fn patch(&self, published: &Deploy) -> Option<Map<String, Value>> {
         let (live, network) = (&self.live, &published.options.network);
+        let mode = live.mode.map(Mode::from);
         let check =
             self.health_cmd.clone().and_then(|script| HealthCheck::command_of(&["CMD-SHELL".to_owned(), script]));
         let mut patch = given(json!({
@@ -195,6 +201,8 @@ impl RevisionArgs {
             "cpu_m": live.cpus,
             "memory_bytes": live.memory,
             "reservation": { "cpu_m": live.cpu_reservation, "memory_bytes": live.memory_reservation },
+            "mode": mode,
+            "max_dependency_ms": mode.filter(|mode| !mode.uses_postcopy()).map(|_| 0),
             "max_downtime_ms": live.max_downtime,
             "max_delay_ms": live.max_delay,
         }));

@@ -53,6 +53,8 @@ pub(super) struct State {
     pub encoder: Encoder,
     pub stage: Stage,
     pub greeted: bool,
+    /// Whether the freeze waits for the dirty pages to become few.
+    pub is_urged: bool,
     /// The stream's last frame, until the worker sends it.
     pub last: Option<Vec<u8>>,
     pub failure: Option<Error>,
@@ -135,6 +137,7 @@ impl State {
         self.void.extend(void);
         self.progress.rounds += 1;
         self.progress.remaining = self.copies.lacking();
+        self.progress.found = self.progress.remaining;
         Ok(round)
     }
 

@@ -27,6 +27,9 @@ const LOOKING: u32 = 50;
 
 const SENDING: u64 = 4;
 
+/// The pause between two rounds for which the freeze waits, in which others get the sender's lock.
+const URGED_PAUSE: Duration = Duration::from_millis(5);
+
 /// The shortest interval between full comparisons of shared memory. They also take at most 1/`COMPARING` of the time.
 const SHARED_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -66,7 +69,8 @@ impl Worker {
         greet(&mut self.write).map_err(WireError::Lost)?;
         drop(self.shared.wait_running(|state| state.greeted));
         self.rounds()?;
-        self.keep_up()
+        self.keep_up()?;
+        self.catch_up()
     }
 
     /// Copies all memory, then the dirty pages in rounds, as long as their number shrinks.
@@ -105,8 +109,8 @@ impl Worker {
         let (mut extra, mut pause) = (self.options.extra_bytes, self.options.interval);
         let mut shared_due = Instant::now() + SHARED_INTERVAL;
         loop {
-            let state = self.shared.wait(pause, |state| !state.runs());
-            if !state.runs() {
+            let state = self.shared.wait(pause, |state| !state.runs() || state.is_urged);
+            if !state.runs() || state.is_urged {
                 return Ok(());
             }
             drop(state);
@@ -124,6 +128,15 @@ impl Worker {
             }
             extra = extra.saturating_sub(self.copied() - before);
         }
+    }
+
+    /// Sends all dirty pages in rounds, until the freeze.
+    fn catch_up(&mut self) -> Result<(), Error> {
+        while self.look()?.is_some() {
+            self.send(true, u64::MAX)?;
+            drop(self.shared.wait(URGED_PAUSE, |state| !state.runs()));
+        }
+        Ok(())
     }
 
     fn copied(&self) -> u64 {

@@ -11,6 +11,7 @@ use godwit_protocol::ContainerId;
 use super::source::deploys;
 use super::{Member, all, containers};
 use crate::blocking::on_thread;
+use crate::containers::release_mark::ReleaseMark;
 use crate::containers::target::{KILLED, root_cause};
 use crate::containers::{Containers, spec_dir};
 use crate::logs::transfer::Replay;
@@ -89,7 +90,9 @@ impl Containers {
         }
         let arrival = self.arrival(&member.found, container, member.paths.dir.clone()).await?;
         let files = self.incoming().remove(&container);
+        let mark = self.release_mark(container);
         on_thread(move || {
+            mark.remove();
             arrival.apply_files_and_log(files)?.map_or(Ok(()), Replay::written)?;
             fs::write(&marker, "").map_err(ErrorKind::io("write", &marker))
         })
@@ -103,6 +106,15 @@ impl Containers {
             tracing::warn!(%cause, "the group may run, and its resume is incomplete");
             ErrorKind::Deadline(began.elapsed())
         };
+        let marks = Vec::from_iter(paths.iter().map(|one| self.release_mark(one.container)));
+        if marks.iter().any(ReleaseMark::is_of_earlier_boot) {
+            // The files of all members were on disk before the first mark, and the cut may have come before the last.
+            marks
+                .iter()
+                .filter(|mark| mark.exists())
+                .try_for_each(ReleaseMark::set_for_earlier_boot)
+                .map_err(unclear)?;
+        }
         let (mut members, mut has_run) = (Vec::new(), false);
         for (one, member) in paths.iter().zip(join_all(paths.iter().map(|paths| self.member(paths))).await) {
             match member {
@@ -119,6 +131,9 @@ impl Containers {
             self.restore_members(&members).await?;
             all(members.iter().map(|member| self.await_files(member))).await?;
             self.finish_restores(&deploys(&members)).await?;
+            let restored = members.iter().filter(|member| !member.as_files && member.exit_code.is_none());
+            let marked = all(restored.map(|member| self.mark_release(member.paths.container, &member.found)));
+            self.cancel_on_failure(&containers(paths), marked).await?;
             if members.iter().all(|member| member.as_files) {
                 self.pod_runs().rewind(&containers(paths)).await?;
                 self.adopt_sleep(&containers(paths)).await?;

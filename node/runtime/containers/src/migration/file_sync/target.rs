@@ -20,11 +20,12 @@ use crate::ErrorKind;
 use crate::disk::{free_bytes, tree_size};
 use crate::logs::known::KnownLog;
 use crate::logs::transfer::{self, LiveImport, Replay};
+use crate::migration::has_gained;
 
 /// A round with less is as good as none: 8 ms at 1 Gbit/s.
 const LITTLE: u64 = 1 << 20;
 
-/// After so many rounds waiting longer gains nothing: it is written to as fast as it travels.
+/// The most rounds before the container is started, however much each gains.
 const ROUNDS_MAX: u32 = 16;
 
 /// For how long files are received before the container is started: 400 GB at 1 Gbit/s.
@@ -236,10 +237,11 @@ fn follow(
     mounted: &mpsc::Receiver<Option<PathBuf>>,
 ) -> Result<(), SessionError> {
     let mut session = receiver.greet(stream, stream)?;
-    for count in 1.. {
+    let mut before = u64::MAX;
+    for _ in 0..ROUNDS_MAX {
         let round = receiver.round(&mut session)?;
         bytes.fetch_add(round.bytes, Ordering::Relaxed);
-        if round.bytes <= LITTLE || count >= ROUNDS_MAX {
+        if round.bytes <= LITTLE || !has_gained(std::mem::replace(&mut before, round.bytes), round.bytes) {
             break;
         }
     }

@@ -10,9 +10,7 @@ use godwit_protocol::ContainerId;
 use godwit_protocol::application::Naming;
 use godwit_protocol::attributes::{Attributes, Tag};
 use godwit_protocol::constraints::HostBound;
-use godwit_protocol::container::Mode;
 use godwit_protocol::policy::reservation::Reservation;
-use godwit_protocol::protection::ChosenPreCopy;
 use serde::{Deserialize, Serialize};
 
 use crate::admission::Way;
@@ -46,9 +44,6 @@ pub fn of_draft(core: &LoopCore, draft: &RevisionDraft, way: &Way) -> Result<Att
         attributes = replaced(attributes, admission::urgency(core, deploy, home.as_ref())?)?;
     }
     attributes = replaced(attributes, Some(core.context.admission_at(state).revised_as(way, deploy)?))?;
-    if deploy.mode != present.mode {
-        attributes = with_mode(attributes, deploy)?;
-    }
     derive(core, attributes, deploy)
 }
 
@@ -74,11 +69,6 @@ pub fn derive(core: &LoopCore, mut attributes: Attributes, deploy: &Deploy) -> R
     crate::lan::check_networks(&attributes, deploy)?;
     attributes = ports::attach(state, volume_names::attach(attributes, &deploy.options)?, deploy)?;
     port_conflicts::check(core, &attributes, deploy).map(|()| attributes)
-}
-
-/// Sets or removes the attribute that keeps the mode `pre-copy` apart from the one that protection sets.
-pub(crate) fn with_mode(attributes: Attributes, deploy: &Deploy) -> Result<Attributes, ApiProblem> {
-    replaced(attributes, (deploy.mode == Some(Mode::PreCopy)).then_some(ChosenPreCopy))
 }
 
 /// Sets or removes one attribute.
