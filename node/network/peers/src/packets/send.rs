@@ -27,6 +27,8 @@ pub(crate) struct PacketLink {
     queue: Mutex<Queue>,
     /// Signals for each lane that a packet may leave.
     ready: [Notify; 2],
+    /// Signals that the streams are to be opened anew.
+    reopening: Notify,
     /// The number of the member's last express packet that this site has delivered.
     pub(super) delivered: watch::Sender<u64>,
     metrics: Metrics,
@@ -35,7 +37,7 @@ pub(crate) struct PacketLink {
 impl PacketLink {
     pub(crate) fn new(metrics: Metrics) -> Self {
         let queue = Mutex::new(Queue::new(Instant::now()));
-        Self { queue, ready: Default::default(), delivered: watch::Sender::new(0), metrics }
+        Self { queue, ready: Default::default(), reopening: Notify::new(), delivered: watch::Sender::new(0), metrics }
     }
 
     pub(super) fn push(&self, packet: Packet) {
@@ -43,12 +45,21 @@ impl PacketLink {
         self.ready[lane as usize].notify_one();
     }
 
+    /// Ends the present streams, since the member has a better connection now.
+    pub(crate) fn reopen(&self) {
+        self.reopening.notify_waiters();
+    }
+
     /// Sends the queue's packets, for ever.
     pub(crate) async fn pump(self: Arc<Self>, opener: Opener) {
         loop {
             self.await_waiting().await;
-            if let Err(error) = self.open_and_send(&opener).await {
-                debug!(net.peer = %opener.site, %error, "cannot send packets");
+            tokio::select! {
+                biased;
+                () = self.reopening.notified() => {}
+                ended = self.open_and_send(&opener) => if let Err(error) = ended {
+                    debug!(net.peer = %opener.site, %error, "cannot send packets");
+                },
             }
             tokio::time::sleep(OPEN_AGAIN).await;
             self.with_queue(|queue, now| {

@@ -1,13 +1,19 @@
+use std::sync::atomic::{AtomicUsize, Ordering};
+
 use futures::StreamExt;
 use godwit_packet::IP_BYTES_MAX;
 use godwit_packet::testing::tcp;
-use tokio::io::AsyncWriteExt;
+use libp2p::Multiaddr;
+use libp2p::multiaddr::Protocol::Tcp;
+use tokio::io::{AsyncWriteExt, copy_bidirectional};
+use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, mpsc};
 use tokio_util::codec::FramedRead;
+use tokio_util::io::InspectReader;
 
 use super::*;
-use crate::testing::{QUIC, Site, TCP, pair, site, soon};
-use crate::{Refusal, framing, greet};
+use crate::testing::{MESH, QUIC, Site, TCP, config, pair, site, soon};
+use crate::{MemberInfo, MemberSet, NetConfig, Refusal, framing, greet, quic};
 
 const LARGE: &[u8] = &[7; 60_000];
 
@@ -50,6 +56,51 @@ async fn a_flow_arrives_whole_and_in_its_order_though_it_changes_lanes() {
             }
         }
         assert!(a.net.send_packet(site(3), tcp(1, &[])).is_err(), "no member");
+    }
+}
+
+/// Passes one TCP connection on to `to`. Returns its own address, and the count of the bytes that it has passed on.
+async fn counting_proxy(to: &Multiaddr) -> (Multiaddr, Arc<AtomicUsize>) {
+    let Some(Tcp(port)) = to.iter().nth(1) else { panic!("{to} is not for TCP") };
+    let (listener, count) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), Arc::new(AtomicUsize::new(0)));
+    let address = to.replace(1, |_| Some(Tcp(listener.local_addr().unwrap().port()))).unwrap();
+    let counted = Arc::clone(&count);
+    tokio::spawn(async move {
+        let note = |bytes: &[u8]| _ = counted.fetch_add(bytes.len(), Ordering::Relaxed);
+        let mut near = InspectReader::new(listener.accept().await.unwrap().0, note);
+        drop(copy_bidirectional(&mut near, &mut TcpStream::connect(("127.0.0.1", port)).await.unwrap()).await);
+    });
+    (address, count)
+}
+
+#[tokio::test]
+async fn packets_leave_a_tcp_connection_once_quic_gets_through() {
+    let listen = [TCP, QUIC].map(|address| address.parse().unwrap()).into();
+    let (mut a, b) = (Site::hidden(1), Site::with(NetConfig { listen, ..config(2, MESH, None) }).await);
+    let listening = soon(b.net.listening().wait_for(|all| all.len() == 2)).await.unwrap().clone();
+    let (over_quic, over_tcp): (Vec<_>, Vec<_>) =
+        listening.into_iter().partition(|address| quic::socket_address(address).is_some());
+    let (proxy, passed) = counting_proxy(&over_tcp[0]).await;
+    let dialler = a.as_member();
+    let members =
+        |addresses| MemberSet::from([dialler.clone(), (site(2), MemberInfo { addresses, ..b.as_member().1 })]);
+    b.net.admit(members(Vec::new()));
+    a.net.admit(members(vec![proxy.clone()]));
+    a.connected(site(2)).await;
+    let mut packets = serve(&b, open_gate());
+    let mut arrives_over_tcp = async || {
+        let before = passed.load(Ordering::Relaxed);
+        a.net.send_packet(site(2), tcp(1, LARGE)).unwrap();
+        // The packet that is under way at the change may be lost.
+        let arrived = tokio::time::timeout(std::time::Duration::from_secs(5), packets.recv()).await;
+        arrived.ok().map(|_| passed.load(Ordering::Relaxed) - before > LARGE.len())
+    };
+    soon(async { while arrives_over_tcp().await != Some(true) {} }).await;
+
+    a.net.admit(members([vec![proxy], over_quic].concat()));
+    soon(async { while arrives_over_tcp().await != Some(false) {} }).await;
+    for _ in 0..20 {
+        assert_ne!(arrives_over_tcp().await, Some(true));
     }
 }
 

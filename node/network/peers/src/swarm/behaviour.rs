@@ -36,7 +36,7 @@ pub(crate) struct Behaviour {
 pub(crate) struct MeshBehaviour {
     identify: identify::Behaviour,
     pub(super) gossip: gossipsub::Behaviour,
-    streams: libp2p_stream::Behaviour,
+    pub(super) streams: libp2p_stream::Behaviour,
     pub(super) autonat: autonat::Behaviour,
     pub(crate) relay: Relay,
     relayed: relay::client::Behaviour,

@@ -12,6 +12,7 @@ use libp2p::swarm::{ConnectionId, FromSwarm, NetworkBehaviour};
 use libp2p::{Multiaddr, PeerId, identify, relay};
 use tracing::warn;
 
+use super::upgrade::is_quic;
 use super::{Target, Task, jitter};
 use crate::NetEvent;
 use crate::addresses::ip_of;
@@ -40,6 +41,14 @@ pub(super) struct Connection {
     pub(super) since: Instant,
     /// The address at which the peer sees this site on it, if it is direct.
     observed: Option<IpAddr>,
+    /// Whether it gets no new streams, because it is over TCP and the peer has one over QUIC.
+    pub(super) is_spare: bool,
+}
+
+impl Connection {
+    pub(super) fn is_identified_direct(&self) -> bool {
+        self.observed.is_some()
+    }
 }
 
 impl Peer {
@@ -80,7 +89,7 @@ impl Task {
             .entry(peer)
             .or_default()
             .connections
-            .insert(id, Connection { remote, relay, since: Instant::now(), observed: None });
+            .insert(id, Connection { remote, relay, since: Instant::now(), observed: None, is_spare: false });
         self.peers.set_linked(peer, true);
     }
 
@@ -127,7 +136,9 @@ impl Task {
             }
         }
         self.quic.widen(&peer);
+        self.prefer_quic(peer);
         self.links.audience.note_support(site, info.protocols.contains(&self.links.news_name()));
+        let Some(state) = self.state.peers.get_mut(&peer) else { return };
         match &state.announced {
             Some(before) if *before == incarnation => return self.note_way(&peer),
             Some(_) => {
@@ -183,9 +194,15 @@ impl Task {
     }
 
     pub(super) fn closed(&mut self, peer: PeerId, id: ConnectionId) {
-        let Some(state) = self.state.peers.get_mut(&peer) else { return };
-        let Some(connection) = state.connections.remove(&id) else { return };
+        let Some(connection) = self.state.peers.get_mut(&peer).and_then(|state| state.connections.remove(&id)) else {
+            return;
+        };
         let now = Instant::now();
+        self.prefer_quic(peer);
+        if is_quic(&connection.remote) {
+            self.state.redial.failed(&Target::Quic(peer), now, jitter());
+        }
+        let Some(state) = self.state.peers.get(&peer) else { return };
         if connection.relay.is_none() && state.direct().is_none() {
             self.state.redial.failed(&Target::Member(peer), now, jitter());
         }

@@ -6,6 +6,7 @@ mod bounded;
 mod connections;
 mod pings;
 mod rivals;
+mod upgrade;
 mod vantage;
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
@@ -84,6 +85,8 @@ enum Target {
     Member(PeerId),
     /// Through those who relay for it.
     Relayed(PeerId),
+    /// At its QUIC addresses, while it is connected over TCP alone.
+    Quic(PeerId),
     /// A configured address whose peer is not known yet, by its index.
     Seed(usize),
 }
@@ -227,7 +230,7 @@ impl Task {
         let targets = members.iter().flat_map(|peer| [Target::Member(*peer), Target::Relayed(*peer)]);
         let wanted = |target: &Target| match target {
             Target::Member(peer) | Target::Relayed(peer) => members.contains(peer),
-            Target::Seed(_) => true,
+            Target::Quic(_) | Target::Seed(_) => true,
         };
         self.state.redial.want(wanted, targets, Instant::now());
         for (peer, state) in &self.state.peers {
@@ -291,6 +294,10 @@ impl Task {
                     }
                     circuits => DialOpts::peer_id(peer).condition(PeerCondition::Always).addresses(circuits).build(),
                 },
+                Target::Quic(peer) => {
+                    let addresses = self.peers.addresses(&peer).into_iter().filter(upgrade::is_quic).collect();
+                    DialOpts::peer_id(peer).condition(PeerCondition::Always).addresses(addresses).build()
+                }
                 Target::Seed(seed) => DialOpts::unknown_peer_id().address(self.seeds[seed].clone()).build(),
             };
             let connection = options.connection_id();
@@ -409,7 +416,7 @@ impl Task {
             match target {
                 Target::Member(peer) if self.peers.circuits(&peer).is_empty() => self.peers.note_undialled(peer),
                 Target::Relayed(peer) => self.peers.note_undialled(peer),
-                Target::Member(_) | Target::Seed(_) => {}
+                Target::Member(_) | Target::Quic(_) | Target::Seed(_) => {}
             }
             self.end_hopeless_demands();
         }
