@@ -42,6 +42,8 @@
 # scale:   what a site pays for the size of its mesh and of the state, on loopback. Its parts are sites, idle, start, containers,
 #          following, throughput and city. About half an hour, 20 minutes without the last
 set -euo pipefail
+# Tests compare each tracked scan with a full one, within the freeze.
+export GODWIT_COMPARE_SCANS=0
 lab=yes
 for argument in "$@"; do
   case $argument in

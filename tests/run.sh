@@ -14,6 +14,7 @@
 #     kubernetes the remaining tests of Pods that move between real clusters; needs micromamba
 #     zdtm       CRIU's own suite: with Godwit's CRIU, and through handoffs
 #     quotas     project quotas of XFS and ext4, on Debian's kernel under QEMU
+#     tracking   the tracking of file changes, on the kernels of Debian 12 and 13 under QEMU
 #     install    cargo install from a git URL, then a move in the lab
 #     package    the .debs and the tarballs, and their demo; package-arm64 cross-builds them
 #     vm-GUEST   the package on stock guests under QEMU: vm-debian13, vm-debian12, vm-sid, vm-unlike, vm-reboot, vm-release, vm-upgrade,
@@ -29,7 +30,7 @@ cd "$(dirname "$0")/.."
 # shellcheck source=tests/progress.sh
 . tests/progress.sh
 
-PARTS=(slow lab faults age kubernetes zdtm quotas install package vm-debian13 vm-debian12 vm-sid vm-unlike vm-reboot vm-release vm-upgrade vm-criu
+PARTS=(slow lab faults age kubernetes zdtm quotas tracking install package vm-debian13 vm-debian12 vm-sid vm-unlike vm-reboot vm-release vm-upgrade vm-criu
   vm-firewalld vm-kubernetes package-arm64 vm-arm64-16k vm-baseline)
 LAB='(binary(/^lab/) or (binary(released) and test(/^lab::/)))'
 FAULTS='(package(godwit-tests) and test(/^(early|kill|faults|power_cuts)::/))'
@@ -277,7 +278,7 @@ part() {
     age) build; prepare_lab; age_a_mesh ;;
     kubernetes) build; prepare_lab; prepare_kubernetes; other_tests kubernetes "$LAB and $KUBERNETES" ;;
     zdtm) build; once zdtm/handoffs tests/zdtm.sh handoffs; tests/zdtm.sh plain ;;
-    quotas) build; tests/vm.sh --quotas ;;
+    quotas | tracking) build; tests/vm.sh "--$1" ;;
     install) build; tests/install.sh "${SELECTION[@]}" ;;
     package) build_programs; packaged_demo ;;
     package-arm64) deploy/package.sh --arch arm64 ;;
@@ -295,7 +296,7 @@ for argument in "$@"; do
     --full) full=yes ;;
     --resume) resume=yes ;;
     -h | --help)
-      sed -n '2,24s/^# \{0,1\}//p' "$0"
+      sed -n '2,25s/^# \{0,1\}//p' "$0"
       exit 0
       ;;
     *)

@@ -11,7 +11,7 @@ die() { say "setup: $*"; exit 1; }
 # clang: compiles RocksDB, and bindgen reads its C API with libclang. debootstrap, iproute2, iptables: the lab. strace: the order of
 # fdatasync and send. jq: the scripts' reading of JSON. iputils-ping: the lab's test of vehicles. python3-venv: the
 # lints and the image of the Python example. socat: the demo's dashboard on loopback. musl-tools: the test of names with musl.
-packages=(build-essential clang libclang-dev debootstrap debian-archive-keyring iproute2 iptables nftables procps curl jq strace shellcheck ca-certificates e2fsprogs openssh-client iputils-ping python3-venv socat musl-tools)
+packages=(build-essential clang libclang-dev debootstrap debian-archive-keyring iproute2 iptables nftables procps curl jq strace shellcheck ca-certificates e2fsprogs xfsprogs openssh-client iputils-ping python3-venv socat musl-tools)
 # Reads the backups that sites have written.
 packages+=(restic)
 # For deploy/release.sh.

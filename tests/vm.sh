@@ -8,6 +8,7 @@
 #   tests/vm.sh watchdog                        only debian13's step in which systemd restarts a stopped daemon
 #   tests/vm.sh --criu [xsave|pauth|diag]...    small guests with only CRIU
 #   tests/vm.sh --quotas                        a small guest with the tests of project quotas
+#   tests/vm.sh --tracking [bookworm|trixie]... small guests with the tests of the tracking of file changes
 #   tests/vm.sh --baseline [haswell|nehalem]... a move from this host to a poorer CPU, by the debug build or $GODWIT_BIN
 #
 # NAME is a system: debian13, debian12, sid, arm64 (Debian 13) or arm64-16k (with 16 KiB pages). Or it is a pair of unlike guests:
@@ -54,6 +55,8 @@ die() {
 . tests/vm/criu.sh
 # shellcheck source=tests/vm/quotas.sh
 . tests/vm/quotas.sh
+# shellcheck source=tests/vm/tracking.sh
+. tests/vm/tracking.sh
 # shellcheck source=tests/vm/lab.sh
 . tests/vm/lab.sh
 # shellcheck source=tests/vm/baseline.sh
@@ -145,13 +148,13 @@ names=()
 while (($#)); do
   case $1 in
     --keep) keep=yes ;;
-    --kubernetes | --criu | --quotas | --baseline) mode=${1#--} ;;
+    --kubernetes | --criu | --quotas | --tracking | --baseline) mode=${1#--} ;;
     --cpu[12])
       chosen_cpus[${1#--cpu}]=${2:?$1 takes a CPU model}
       shift
       ;;
     -h | --help)
-      sed -n '2,18s/^# \{0,1\}//p' "$0"
+      sed -n '2,19s/^# \{0,1\}//p' "$0"
       exit 0
       ;;
     *) names+=("$1") ;;
@@ -160,6 +163,10 @@ while (($#)); do
 done
 case $mode in
   quotas) run=test_quotas names=(quotas) ;;
+  tracking)
+    run=test_tracking
+    ((${#names[@]})) || names=(bookworm trixie)
+    ;;
   criu)
     run=test_criu
     ((${#names[@]})) || names=(xsave pauth diag)

@@ -18,6 +18,9 @@ use crate::network::Host;
 use crate::view::{Block, Container, Offer, SiteLine, Status, Timeline};
 use crate::wait::{LONG, until};
 
+/// Has a site compare each tracked scan of files with a full one.
+const COMPARE_SCANS: &str = "GODWIT_COMPARE_SCANS";
+
 /// The daemon's pid, as its site counts it.
 const PID: &str = "/run/godwit.pid";
 
@@ -222,7 +225,9 @@ impl Node {
         // The shell's pid, as the site counts it, becomes the daemon's.
         let mut command = self.command("sh");
         command.args(["-euc", "echo $$ >\"$0\"; exec \"$@\"", &self.path(PID)]);
-        command.args(["env", ROUTED].into_iter().filter(|_| self.is_routed)).args(&self.wrapper).arg(program);
+        let compares = std::env::var(COMPARE_SCANS).unwrap_or_else(|_| "1".to_owned());
+        command.args(["env", &format!("{COMPARE_SCANS}={compares}")]).args(self.is_routed.then_some(ROUTED));
+        command.args(&self.wrapper).arg(program);
         command
             .args(["--config", &self.config(), "run"])
             .args(&*self.run_arguments.lock().expect("nobody panics with it"));

@@ -5,9 +5,11 @@ use std::io::Write;
 
 use godwit_protocol::Hash;
 
+use crate::pages::Pages;
 use crate::scan::Scanner;
 use crate::sender::{Base, Sent, tell};
-use crate::tree::{ChunkIndex, Content, Entry, Tree};
+use crate::stage::Plan;
+use crate::tree::{ChunkIndex, Tree};
 use crate::wire::{FromSource, GREETING, SessionError};
 
 /// Writes everything that a target with `base` lacks of a tree that `scanner` found when all tasks were stopped; all of it for a
@@ -22,49 +24,43 @@ pub fn changes(
     mut write: impl Write,
 ) -> Result<Sent, SessionError> {
     write.write_all(&GREETING)?;
-    let changes = tell(&mut write, base.map(|base| &base.tree), tree)?;
-    let mut sent = Sent { changes, ..Sent::default() };
-    let mut told = HashSet::new();
-    for (place, hash) in lacking(base, tree) {
-        if !told.insert(hash) {
-            continue;
-        }
+    let takes_edits = base.is_some_and(|base| base.takes_edits);
+    let changes = tell(&mut write, base.map(|base| &base.told), tree, takes_edits)?;
+    let end = match base.filter(|_| takes_edits) {
+        Some(base) => FromSource::EndOn(base.told.root()),
+        None => FromSource::End(tree.root()),
+    };
+    end.write(&mut write)?;
+    let (mut sent, nothing) = (Sent { changes, ..Sent::default() }, Tree::default());
+    let has = base.map_or(&nothing, |base| &base.has);
+    let plan = Plan::from(has, tree);
+    for place in lacking(has, &plan, tree) {
         let (path, content, cell) = tree.chunk(place).ok_or(SessionError::Broken("file too large to index"))?;
-        let data = scanner.read(path, content, cell)?;
-        place.answer(&mut write, Some(&data))?;
+        let bytes = scanner.read(path, content, cell)?;
+        let pages = base.map_or(Pages::ALL, |base| base.pages_to_send(&plan, path, cell, &bytes));
+        sent.bytes += place.answer(&mut write, pages, &pages.gather(content, cell, &bytes))?;
         sent.chunks += 1;
-        sent.bytes += data.len() as u64;
     }
-    FromSource::End(tree.root()).write(&mut write)?;
+    end.write(&mut write)?;
     write.flush()?;
     Ok(sent)
 }
 
-/// The chunks of a tree that a target may have nowhere. A chunk that it has is where it will be needed, or in a file that is not
-/// written over.
-fn lacking(base: Option<&Base>, tree: &Tree) -> Vec<(ChunkIndex, Hash)> {
-    let Some(base) = base else { return tree.chunks().collect() };
-    let is_new = |(place, hash): &(ChunkIndex, Hash)| {
-        base.lacking.contains(hash)
-            || !tree.chunk(*place).is_some_and(|(path, content, cell)| {
-                let had = base.tree.at(path).and_then(|entry| entry.kind.content());
-                had.is_some_and(|had| std::ptr::eq(had, content) || had == content || has(had, content, cell, *hash))
-            })
-    };
-    let new: Vec<_> = tree.chunks().filter(is_new).collect();
-    if new.is_empty() {
-        return new;
+/// One place for each chunk that the target will not find. It finds a chunk that stays in its place, one in a file that is removed,
+/// and in a [small](Tree::is_small) tree one in any file that is not written over.
+fn lacking(has: &Tree, plan: &Plan, tree: &Tree) -> Vec<ChunkIndex> {
+    let removed = plan.gone.iter().filter_map(|path| has.at(path)).map(AsRef::as_ref);
+    let unchanged = has.is_small().then(|| has.entries().filter(|entry| !plan.changed.contains_key(&entry.path)));
+    let contents = removed.chain(unchanged.into_iter().flatten()).filter_map(|entry| entry.kind.content());
+    let mut found: HashSet<Hash> = contents.flat_map(|content| &content.chunks).copied().collect();
+    let mut places = Vec::new();
+    for entry in plan.new.values().chain(plan.changed.values()) {
+        let (Some(content), Some(index)) = (entry.kind.content(), tree.index_of(&entry.path)) else { continue };
+        for ((cell, old), &hash) in content.cells_in(plan.old_content(has, &entry.path)).zip(&content.chunks) {
+            if old != Some(hash) && found.insert(hash) {
+                places.push(ChunkIndex::new(index, cell));
+            }
+        }
     }
-    let stays = |old: &&Entry| {
-        let now = tree.at(&old.path).and_then(|entry| entry.kind.content());
-        now.is_none_or(|now| Some(now) == old.kind.content())
-    };
-    let contents = base.tree.entries().filter(stays).filter_map(|entry| entry.kind.content());
-    let kept: HashSet<&Hash> = contents.flat_map(|content| &content.chunks).collect();
-    new.into_iter().filter(|(_, hash)| base.lacking.contains(hash) || !kept.contains(hash)).collect()
-}
-
-/// Whether a file has the same chunk in the same place.
-fn has(had: &Content, content: &Content, cell: u64, hash: Hash) -> bool {
-    had.hash(cell) == Some(hash) && had.parts(cell).eq(content.parts(cell))
+    places
 }

@@ -3,15 +3,21 @@
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io;
+use std::num::NonZeroU64;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use godwit_protocol::Hash;
-use rustix::fs::{AtFlags, Mode, OFlags, ResolveFlags, SeekFrom, Statx, StatxFlags, openat2, seek, statx};
+use rustix::fs::{
+    Advice, AtFlags, Mode, OFlags, ResolveFlags, SeekFrom, Statx, StatxFlags, fadvise, openat2, seek, statx,
+};
 use rustix::io::Errno;
+use rustix::mm::ProtFlags;
 
+use crate::mapping::Mapping;
+use crate::pages::Pages;
 use crate::path::LayerPath;
 use crate::tree::{CHUNK, Content, Extent, Xattr};
 
@@ -181,15 +187,30 @@ pub fn within(cell: u64, part: Extent, length: usize) -> (usize, usize) {
 }
 
 /// A chunk's bytes of its data, its holes as zeros; none if the data is not as long as it should be.
-pub fn fill_holes(content: &Content, cell: u64, mut data: &[u8]) -> Option<Vec<u8>> {
+pub fn fill_holes(content: &Content, cell: u64, data: &[u8]) -> Option<Vec<u8>> {
     let mut bytes = vec![0; content.cell_length(cell)];
-    for part in content.parts(cell) {
-        let (from, to) = within(cell, part, bytes.len());
-        let (piece, rest) = data.split_at_checked(to - from)?;
-        bytes[from..to].copy_from_slice(piece);
-        data = rest;
+    Pages::ALL.scatter(content, cell, data, &mut bytes).map(|()| bytes)
+}
+
+/// As [`read_cell`], and drops from the page cache what only this read has brought there. A volume that is larger than the memory
+/// would otherwise push out the pages that the site's containers use.
+pub fn read_cell_uncached<'a>(file: &File, content: &Content, cell: u64, buffer: &'a mut [u8]) -> io::Result<&'a [u8]> {
+    if content.size < CHUNK {
+        return read_cell(file, content, cell, buffer);
     }
-    data.is_empty().then_some(bytes)
+    let mapping = Mapping::new(file, cell * CHUNK, content.cell_length(cell), ProtFlags::READ);
+    let cached = mapping.and_then(|mapping| mapping.cached()).unwrap_or_default();
+    // Pages that were read ahead would count as the container's at the next chunk.
+    let _ = fadvise(file, 0, None, Advice::Random);
+    let (read, mut offset) = (read_cell(file, content, cell, buffer), cell * CHUNK);
+    for run in cached.chunk_by(|a, b| a == b) {
+        let length = (run.len() * rustix::param::page_size()) as u64;
+        if !run[0] {
+            let _ = fadvise(file, offset, NonZeroU64::new(length), Advice::DontNeed);
+        }
+        offset += length;
+    }
+    read
 }
 
 /// The hash of a chunk's bytes.

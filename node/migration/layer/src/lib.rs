@@ -34,7 +34,10 @@
 mod bounded;
 mod cache;
 mod changes;
+mod edit;
 mod files;
+mod mapping;
+mod pages;
 mod parallel;
 mod path;
 mod receiver;
@@ -44,6 +47,7 @@ mod sender;
 mod stage;
 #[cfg(any(test, feature = "harness"))]
 pub mod testing;
+mod track;
 mod tree;
 mod wire;
 
@@ -58,6 +62,7 @@ pub use receiver::{Receiver, Round, Session};
 pub use saved::{TreeSaver, saved_changes};
 pub use scan::{Moment, Scanned, Scanner, scan};
 pub use sender::{Base, Sender, Sent};
+pub use track::missed_change;
 pub use tree::{Attributes, CHUNK, Content, Device, Entry, Extent, Kind, Tree, Xattr};
 pub use wire::SessionError;
 
@@ -79,6 +84,9 @@ pub trait Allocate: Send + Sync {
     fn allocate(&self, file: &std::fs::File, extent: Extent) -> io::Result<()>;
 }
 
+/// The environment variable that sets [`Limits::compares`].
+pub const COMPARE_SCANS: &str = "GODWIT_COMPARE_SCANS";
+
 /// How much a tree may be, and when a file counts as quiet.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
@@ -95,14 +103,19 @@ pub struct Limits {
     /// How long a file must not have changed before it was read for that reading to count later, when the file still
     /// looks the same. See [`Scanner`].
     pub quiet: Duration,
+    /// The bytes of a tree whose changes are not yet worth tracking. A name counts as 8 KiB.
+    pub untracked: u64,
+    /// Whether each tracked scan in a freeze is compared with a full one. Tests turn that on by [`COMPARE_SCANS`].
+    pub compares: bool,
 }
 
 impl Default for Limits {
     /// A million names take a few hundred MiB of memory and a minute to lay out; 256 GiB are what a tar archive of a layer may
-    /// hold; two seconds are longer than one write to a disk that works.
+    /// hold; two seconds are longer than one write to a disk that works; 8 MiB or a thousand names take 3 ms to scan.
     fn default() -> Self {
         let (content, quiet) = (256 << 30, Duration::from_secs(2));
-        Self { entries: 1_000_000, content, data: content, reserve: 0, extents: 4_000_000, quiet }
+        let (untracked, compares) = (8 << 20, std::env::var_os(COMPARE_SCANS).is_some_and(|value| value == "1"));
+        Self { entries: 1_000_000, content, data: content, reserve: 0, extents: 4_000_000, quiet, untracked, compares }
     }
 }
 
@@ -123,6 +136,8 @@ pub enum LayerError {
     Malformed { path: PathBuf, what: &'static str },
     #[error("{} changed while the container was frozen: a process outside the container writes to it", .0.display())]
     Changed(PathBuf),
+    #[error("the kernel did not report a change of {}: try again, which scans all files", .0.display())]
+    Missed(PathBuf),
     #[error("the files' data exceeds the {0} bytes available")]
     NoRoom(u64),
     #[error("the disk is full except for its reserve of {0} bytes")]

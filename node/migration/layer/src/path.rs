@@ -1,11 +1,14 @@
 //! A validated relative path that cannot leave its layer.
 
+use std::borrow::Borrow;
 use std::ffi::OsStr;
 use std::fmt;
+use std::hash::{Hash, Hasher};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
+use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 
 /// Linux's limits, the end's NUL not counted: a longer path cannot be named by any call.
 const PATH_MAX: usize = 4095;
@@ -15,9 +18,27 @@ const NAME_MAX: usize = 255;
 ///
 /// Invariant: no `.`, no `..`, no empty name, no leading `/`, no NUL. It is ordered by its bytes, so that a directory
 /// comes before what it holds.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Default)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Deserialize, Default)]
 #[serde(try_from = "Vec<u8>")]
-pub struct LayerPath(Vec<u8>);
+pub struct LayerPath(Option<Arc<[u8]>>);
+
+impl Borrow<[u8]> for LayerPath {
+    fn borrow(&self) -> &[u8] {
+        self.bytes()
+    }
+}
+
+impl Hash for LayerPath {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.bytes().hash(state);
+    }
+}
+
+impl Serialize for LayerPath {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        to.serialize_bytes(self.bytes())
+    }
+}
 
 /// Bytes that are no [`LayerPath`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -30,30 +51,34 @@ impl TryFrom<Vec<u8>> for LayerPath {
     fn try_from(bytes: Vec<u8>) -> Result<Self, NotInside> {
         let is_name = |name: &[u8]| !matches!(name, b"" | b"." | b"..") && name.len() <= NAME_MAX;
         let is_sound = bytes.len() <= PATH_MAX && !bytes.contains(&0) && bytes.split(|&byte| byte == b'/').all(is_name);
-        if bytes.is_empty() || is_sound { Ok(Self(bytes)) } else { Err(NotInside) }
+        if bytes.is_empty() || is_sound { Ok(Self::of(&bytes)) } else { Err(NotInside) }
     }
 }
 
 impl LayerPath {
     /// The root.
-    pub const ROOT: Self = Self(Vec::new());
+    pub const ROOT: Self = Self(None);
+
+    fn of(bytes: &[u8]) -> Self {
+        Self((!bytes.is_empty()).then(|| bytes.into()))
+    }
 
     /// Whether it is the root.
     #[must_use]
     pub fn is_root(&self) -> bool {
-        self.0.is_empty()
+        self.0.is_none()
     }
 
     /// Its bytes.
     #[must_use]
     pub fn bytes(&self) -> &[u8] {
-        &self.0
+        self.0.as_deref().unwrap_or_default()
     }
 
     /// As a relative path; the root is `.`, so that it can be opened.
     #[must_use]
     pub fn as_path(&self) -> &Path {
-        Path::new(OsStr::from_bytes(if self.is_root() { b"." } else { &self.0 }))
+        Path::new(OsStr::from_bytes(if self.is_root() { b"." } else { self.bytes() }))
     }
 
     /// Its last name; the root's is empty.
@@ -65,13 +90,13 @@ impl LayerPath {
     /// The directory it lies in; the root's is the root.
     #[must_use]
     pub fn parent(&self) -> Self {
-        Self(self.split().0.to_vec())
+        Self::of(self.split().0)
     }
 
     /// Whether it lies in this directory.
     #[must_use]
     pub fn is_in(&self, dir: &Self) -> bool {
-        self.split().0 == dir.0
+        self.split().0 == dir.bytes()
     }
 
     /// `name` in this directory.
@@ -82,19 +107,20 @@ impl LayerPath {
         if name.contains(&b'/') {
             return Err(NotInside);
         }
-        let mut bytes = Vec::with_capacity(self.0.len() + 1 + name.len());
-        bytes.extend_from_slice(&self.0);
-        if !self.is_root() {
-            bytes.push(b'/');
-        }
-        bytes.extend_from_slice(name);
-        if name.is_empty() || bytes.len() > PATH_MAX { Err(NotInside) } else { Ok(Self(bytes)) }
+        let bytes = [&self.prefix(), name].concat();
+        if name.is_empty() || bytes.len() > PATH_MAX { Err(NotInside) } else { Ok(Self::of(&bytes)) }
+    }
+
+    /// The bytes with which the paths below it begin.
+    pub(crate) fn prefix(&self) -> Vec<u8> {
+        if self.is_root() { Vec::new() } else { [self.bytes(), b"/"].concat() }
     }
 
     fn split(&self) -> (&[u8], &[u8]) {
-        match self.0.iter().rposition(|&byte| byte == b'/') {
-            Some(at) => (&self.0[..at], &self.0[at + 1..]),
-            None => (&[], &self.0),
+        let bytes = self.bytes();
+        match bytes.iter().rposition(|&byte| byte == b'/') {
+            Some(at) => (&bytes[..at], &bytes[at + 1..]),
+            None => (&[], bytes),
         }
     }
 }

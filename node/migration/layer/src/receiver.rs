@@ -7,9 +7,10 @@ use std::sync::Arc;
 
 use godwit_protocol::Hash;
 
+use crate::pages::Pages;
 use crate::path::LayerPath;
 use crate::stage::{MissingChunk, Stage};
-use crate::tree::{ChunkIndex, Entry, Tree, merge};
+use crate::tree::{ChunkIndex, Entry, Tree};
 use crate::wire::{FromSource, FromTarget, SessionError, SourceFrame, WANT_MAX, greet, greeted};
 use crate::{Allocate, ChunkCache, Form, LayerError, Limits, files};
 
@@ -92,6 +93,7 @@ impl Receiver {
         let (mut read, mut write) = (BufReader::with_capacity(BUFFER, read), BufWriter::new(write));
         greet(&mut read, &mut write)?;
         FromTarget::Have(self.told.root()).write(&mut write)?;
+        FromTarget::Want(Vec::new()).write(&mut write)?;
         write.flush()?;
         Ok(Session { read, write })
     }
@@ -112,36 +114,37 @@ impl Receiver {
         Ok(round)
     }
 
-    /// Reads the last [changes](crate::changes()), from a source whose tasks are stopped: then this is the tree in them, whose root is
-    /// returned. [`Self::sync`] has it last.
+    /// Reads the last [changes](crate::changes()), from a source whose tasks are stopped: then this is the tree in them.
+    /// [`Self::sync`] has it last.
     ///
     /// # Errors
     /// [`SessionError::Damaged`] if they are changes of something else than what lies here; any error means that this is some
     /// tree in between.
-    pub fn apply(&mut self, changes: impl Read) -> Result<Hash, SessionError> {
+    pub fn apply(&mut self, changes: impl Read) -> Result<(), SessionError> {
         self.make_sure()?;
         let mut read = BufReader::with_capacity(BUFFER, changes);
         greeted(&mut read)?;
-        let root = self.hear(&mut read)?;
+        let is_brief = self.hear(&mut read)?;
         self.is_unsure = true;
-        let lacks = self.stage.lay(&self.told)?;
+        let lacks = self.stage.lay(&self.told, is_brief)?;
         let mut lacks: HashMap<Hash, &MissingChunk> = lacks.iter().map(|lack| (lack.hash, lack)).collect();
         loop {
             match SourceFrame::read(&mut read)? {
-                SourceFrame::Chunk(place, data) => {
+                SourceFrame::Chunk(place, pages, data) => {
                     let chunk = self.told.chunk(place).ok_or(SessionError::Broken("the tree has no such chunk"))?;
                     let (path, content, cell) = chunk;
-                    let wrong = || SessionError::Wrong { path: path.clone(), chunk: cell };
-                    let bytes = files::fill_holes(content, cell, &data).ok_or_else(wrong)?;
-                    let wanted = content.hash(cell).and_then(|hash| lacks.remove(&hash));
                     // It may lie here already.
-                    if let Some(lack) = wanted
-                        && !self.stage.fill(lack, &bytes, false)?
-                    {
-                        return Err(wrong());
+                    let Some(lack) = content.hash(cell).and_then(|hash| lacks.remove(&hash)) else { continue };
+                    let is_filled = match pages {
+                        Pages::ALL => files::fill_holes(content, cell, &data)
+                            .map_or(Ok(false), |bytes| self.stage.fill(lack, &bytes, false))?,
+                        _ => self.stage.patch(lack, (path, cell), pages, &data)?,
+                    };
+                    if !is_filled {
+                        return Err(SessionError::Wrong { path: path.clone(), chunk: cell });
                     }
                 }
-                SourceFrame::Says(FromSource::End(_)) => break,
+                SourceFrame::Says(FromSource::End(_) | FromSource::EndOn(_)) => break,
                 _ => return Err(SessionError::Broken("expected a chunk")),
             }
         }
@@ -152,7 +155,7 @@ impl Receiver {
             return Err(SessionError::Damaged);
         }
         self.is_unsure = false;
-        Ok(root)
+        Ok(())
     }
 
     /// Returns when what lies here survives a loss of power. What follows takes the less time for it.
@@ -172,60 +175,87 @@ impl Receiver {
         Ok(())
     }
 
-    /// Reads the tree of a round: its root.
-    fn hear(&mut self, read: &mut impl Read) -> Result<Hash, SessionError> {
+    /// Reads the tree of a round. Returns whether it ended without its own root, as only the last changes do.
+    fn hear(&mut self, read: &mut impl Read) -> Result<bool, SessionError> {
         let SourceFrame::Says(FromSource::Round { on_yours }) = SourceFrame::read(read)? else {
             return Err(SessionError::Broken("expected the start of a round"));
         };
-        let (mut gone, mut new) = (Vec::new(), Vec::new());
+        let base = if on_yours { self.told.clone() } else { Tree::default() };
+        let (mut gone, mut new, mut edited) = (Vec::new(), Vec::new(), Vec::new());
         let mut room = ROUND_MAX;
         let root = loop {
-            match SourceFrame::read(read)? {
+            let weight = match SourceFrame::read(read)? {
                 SourceFrame::Says(FromSource::Changes { gone: some_gone, new: some_new }) => {
-                    let weight = some_gone.iter().map(LayerPath::weight).sum::<usize>()
-                        + some_new.iter().map(Entry::weight).sum::<usize>();
-                    room = room.checked_sub(weight).ok_or(SessionError::Broken("oversized tree"))?;
+                    let weight =
+                        some_gone.iter().map(LayerPath::weight).chain(some_new.iter().map(Entry::weight)).sum();
                     gone.extend(some_gone);
-                    new.extend(some_new.into_iter().map(Arc::new));
+                    new.extend(some_new);
+                    weight
                 }
-                SourceFrame::Says(FromSource::End(root)) => break root,
+                SourceFrame::Says(FromSource::Edit(edit)) => {
+                    let entry = base.at(&edit.path).and_then(|old| edit.apply(old)).ok_or(SessionError::Damaged)?;
+                    edited.push_mut(entry).weight()
+                }
+                SourceFrame::Says(FromSource::End(root)) => break Some(root),
+                SourceFrame::Says(FromSource::EndOn(root)) if root == base.root() => break None,
+                SourceFrame::Says(FromSource::EndOn(_)) => return Err(SessionError::Damaged),
                 _ => return Err(SessionError::Broken("expected tree changes")),
-            }
+            };
+            room = room.checked_sub(weight).ok_or(SessionError::Broken("oversized tree"))?;
         };
-        let base = if on_yours { &*self.told.entries } else { &[] };
-        let tree = apply(base, &gone, &new)?;
-        tree.check(self.form, &self.limits)?;
-        if tree.root() != root {
+        let tree = apply(&apply(&base, &gone, new)?, &[], edited)?;
+        tree.check(&base, self.form, &self.limits)?;
+        if root.is_some_and(|root| root != tree.root()) {
             return Err(SessionError::Damaged);
         }
         self.told = tree;
-        Ok(root)
+        Ok(root.is_none())
     }
 
     /// Makes what lies here like the tree, as far as the source has what is lacking.
     fn lay(&mut self, read: &mut impl Read, write: &mut impl Write) -> Result<Round, SessionError> {
-        let lacks = self.stage.lay(&self.told)?;
+        let lacks = self.stage.lay(&self.told, false)?;
         let lacks = self.fill_from_cache(lacks)?;
+        let mut bytes = 0;
+        let unfit = self.fetch(&Vec::from_iter(&lacks), &mut bytes, read, write)?;
+        self.fetch(&unfit, &mut bytes, read, write)?;
+        let lacking = self.stage.settle(&self.told)?;
+        self.stage.let_go();
+        self.stage.write_back()?;
+        Ok(Round { bytes, lacking })
+    }
+
+    /// Requests chunks, writes them and counts their bytes. Returns those whose pages did not fit what lies here.
+    fn fetch<'a>(
+        &mut self,
+        lacks: &[&'a MissingChunk],
+        bytes: &mut u64,
+        read: &mut impl Read,
+        write: &mut impl Write,
+    ) -> Result<Vec<&'a MissingChunk>, SessionError> {
         let places = lacks.iter().map(|lack| self.place(lack)).collect::<Result<Vec<_>, _>>()?;
-        let mut asked = places.chunks(WANT_MAX);
+        let (mut asked, mut unfit) = (places.chunks(WANT_MAX), Vec::new());
         for batch in asked.by_ref().take(WINDOW) {
             FromTarget::Want(batch.to_vec()).write(write)?;
         }
         write.flush()?;
-        let mut bytes = 0;
         for (lacks, places) in lacks.chunks(WANT_MAX).zip(places.chunks(WANT_MAX)) {
-            for (lack, &place) in lacks.iter().zip(places) {
-                bytes += self.take(lack, place, SourceFrame::read(read)?)?;
+            for (&lack, &asked) in lacks.iter().zip(places) {
+                match SourceFrame::read(read)? {
+                    SourceFrame::Chunk(place, pages, data) if place == asked => {
+                        *bytes += data.len() as u64;
+                        unfit.extend((!self.take(lack, place, pages, &data)?).then_some(lack));
+                    }
+                    SourceFrame::Unreadable(place) if place == asked => {}
+                    _ => return Err(SessionError::Broken("not the requested chunk")),
+                }
             }
             if let Some(batch) = asked.next() {
                 FromTarget::Want(batch.to_vec()).write(write)?;
                 write.flush()?;
             }
         }
-        let lacking = self.stage.settle(&self.told)?;
-        self.stage.let_go();
-        self.stage.write_back()?;
-        Ok(Round { bytes, lacking })
+        Ok(unfit)
     }
 
     /// Writes the cached chunks that match their hashes, and returns the chunks that are still missing.
@@ -247,44 +277,40 @@ impl Receiver {
         Ok(missing)
     }
 
-    /// The bytes that came.
-    fn take(&mut self, lack: &MissingChunk, asked: ChunkIndex, frame: SourceFrame) -> Result<u64, SessionError> {
-        let wrong = SessionError::Broken("not the requested chunk");
-        match frame {
-            SourceFrame::Chunk(place, data) if place == asked => {
-                let chunk =
-                    self.told.chunk(place).and_then(|(_, content, cell)| files::fill_holes(content, cell, &data));
-                self.stage.fill(lack, &chunk.ok_or(wrong)?, true)?;
-                Ok(data.len() as u64)
-            }
-            SourceFrame::Unreadable(place) if place == asked => Ok(0),
-            _ => Err(wrong),
+    /// Writes a whole chunk as it is, and pages if they fit. Says whether it has written.
+    fn take(
+        &mut self,
+        lack: &MissingChunk,
+        place: ChunkIndex,
+        pages: Pages,
+        data: &[u8],
+    ) -> Result<bool, SessionError> {
+        let wrong = || SessionError::Broken("not the requested chunk");
+        let (path, content, cell) = self.told.chunk(place).ok_or_else(wrong)?;
+        if pages != Pages::ALL {
+            return Ok(self.stage.patch(lack, (path, cell), pages, data)?);
         }
+        self.stage.fill(lack, &files::fill_holes(content, cell, data).ok_or_else(wrong)?, true)?;
+        Ok(true)
     }
 
     fn place(&self, lack: &MissingChunk) -> Result<ChunkIndex, SessionError> {
         let location = &lack.locations[0];
-        let place = || {
-            let entry = self.told.entries.binary_search_by(|entry| entry.path.cmp(&location.path)).ok()?;
-            Some(ChunkIndex { entry: u32::try_from(entry).ok()?, chunk: u32::try_from(location.cell).ok()? })
-        };
-        place().ok_or(SessionError::Broken("file too large to index"))
+        let entry = self.told.index_of(&location.path).ok_or(SessionError::Broken("the tree has no such chunk"))?;
+        Ok(ChunkIndex::new(entry, location.cell))
     }
 }
 
 /// A tree of another one and its changes.
-pub fn apply(base: &[Arc<Entry>], gone: &[LayerPath], new: &[Arc<Entry>]) -> Result<Tree, SessionError> {
+pub fn apply(base: &Tree, gone: &[LayerPath], new: Vec<Entry>) -> Result<Tree, SessionError> {
     let is_ordered = gone.is_sorted() && new.is_sorted_by(|a, b| a.path < b.path);
     if !is_ordered {
         return Err(SessionError::Broken("changes out of order"));
     }
-    let mut entries = Vec::with_capacity(base.len() + new.len());
-    merge(base, new, |pair| match pair {
-        (_, Some(new)) => entries.push(new.clone()),
-        (Some(old), None) if gone.binary_search(&old.path).is_err() => entries.push(old.clone()),
-        _ => {}
-    });
-    Ok(Tree { entries })
+    let mut tree = base.clone();
+    gone.iter().for_each(|path| tree.remove(path));
+    new.into_iter().for_each(|entry| tree.insert(Arc::new(entry)));
+    Ok(tree)
 }
 
 #[cfg(test)]
@@ -321,7 +347,7 @@ mod tests {
     }
 
     fn tree(entries: &[Entry]) -> Tree {
-        Tree { entries: entries.iter().cloned().map(Arc::new).collect() }
+        entries.iter().cloned().collect()
     }
 
     fn told(entries: &[Entry]) -> Vec<u8> {
@@ -482,7 +508,10 @@ mod tests {
         let place = ChunkIndex { entry: 1, chunk: 0 };
         let answer = |place: ChunkIndex, data: Option<&[u8]>| {
             let mut bytes = told(&entries);
-            place.answer(&mut bytes, data).unwrap();
+            match data {
+                Some(data) => drop(place.answer(&mut bytes, Pages::ALL, data).unwrap()),
+                None => place.refuse(&mut bytes).unwrap(),
+            }
             serve(&bytes, Form::Plain)
         };
         for data in [Some(&b"false"[..]), None] {
@@ -517,7 +546,7 @@ mod tests {
     fn a_disk_that_others_have_filled_is_left_what_it_keeps_free() {
         let target = tempfile::tempdir().unwrap();
         let mut bytes = told(&[dir(""), file("f", b"truth")]);
-        ChunkIndex { entry: 1, chunk: 0 }.answer(&mut bytes, Some(b"truth")).unwrap();
+        ChunkIndex { entry: 1, chunk: 0 }.answer(&mut bytes, Pages::ALL, b"truth").unwrap();
         let limits = Limits { reserve: u64::MAX, ..Limits::default() };
         let mut receiver = Receiver::open(target.path(), Form::Plain, limits).unwrap();
         let mut session = receiver.greet(bytes.as_slice(), std::io::sink()).unwrap();
@@ -537,7 +566,7 @@ mod tests {
             let link = entry("l", Kind::Link(path("d/f")));
             let entries = [dir(""), dir("d"), file("d/f", b"truth"), link];
             let mut bytes = told(&entries);
-            ChunkIndex { entry: 2, chunk: 0 }.answer(&mut bytes, Some(b"truth")).unwrap();
+            ChunkIndex { entry: 2, chunk: 0 }.answer(&mut bytes, Pages::ALL, b"truth").unwrap();
             let whole = bytes.clone();
             // Behind the frame's head and the message's kind: changes of the nothing that is there are as good as a whole tree.
             let on_yours = GREETING.len() + 6;

@@ -6,14 +6,15 @@
 use std::collections::{HashMap, HashSet};
 use std::io::{self, Write};
 use std::path::Path;
-use std::sync::Arc;
 
 use godwit_pack::{Id, Sender, Store, corrupt};
 use godwit_protocol::Hash;
 
+use crate::pages::Pages;
+use crate::receiver::apply;
 use crate::scan::{Moment, Scanner};
 use crate::sender::tell;
-use crate::tree::{CHUNK, Entry, Kind, Tree};
+use crate::tree::{Entry, Kind, Tree};
 use crate::wire::{FromSource, GREETING, SessionError, decode};
 use crate::{Form, LayerError, Limits, files};
 
@@ -29,6 +30,12 @@ pub struct TreeSaver {
     tree: Tree,
     /// The node of each chunk, by its hash.
     chunks: HashMap<Hash, Id>,
+    /// The entries of which the store has all chunks.
+    sent: Tree,
+    /// The last tree that was added, with the node of each entry and its own node.
+    finished: Option<(Tree, Vec<Id>, Id)>,
+    /// The [`Sender::generation`] for which `sent` and `finished` hold.
+    generation: u64,
 }
 
 impl TreeSaver {
@@ -41,34 +48,40 @@ impl TreeSaver {
             scanner: Scanner::open(root, form, Limits::default())?,
             tree: Tree::default(),
             chunks: HashMap::new(),
+            sent: Tree::default(),
+            finished: None,
+            generation: 0,
         })
     }
 
-    /// Scans the tree, and adds the chunks that the store lacks. Returns their bytes.
+    /// Scans the tree, and adds the chunks that the store lacks. Returns the bytes of their new pieces.
     ///
     /// # Errors
     /// [`SessionError::Lost`] for the stream. A file that changes is one only at [`Moment::Stopped`].
     pub fn round(&mut self, sender: &mut Sender, moment: Moment) -> Result<u64, SessionError> {
         self.tree = self.scanner.scan(moment)?.tree;
-        let mut bytes = 0;
-        for (place, hash) in self.tree.chunks() {
-            if self.chunks.get(&hash).is_some_and(|id| sender.has(id)) {
-                continue;
-            }
-            let (path, content, cell) =
-                self.tree.chunk(place).ok_or(SessionError::Broken("file too large to index"))?;
-            let data = self.scanner.read(path, content, cell).unwrap_or_default();
-            match files::fill_holes(content, cell, &data).filter(|filled| files::hash(filled) == hash) {
-                Some(filled) => {
-                    let pieces = filled.chunks(PIECE).map(|piece| sender.data(piece)).collect::<io::Result<_>>()?;
-                    self.chunks.insert(hash, sender.node(&hash.0, pieces)?);
-                    bytes += filled.len() as u64;
+        if std::mem::replace(&mut self.generation, sender.generation()) != sender.generation() {
+            (self.sent, self.finished) = (Tree::default(), None);
+        }
+        let (mut complete, before) = (self.tree.clone(), sender.added());
+        for (old, new) in self.tree.differences(&self.sent) {
+            let Some((path, content)) = new.and_then(|new| Some((&new.path, new.kind.content()?))) else { continue };
+            for ((cell, sent), &hash) in content.cells_in(old.and_then(|old| old.kind.content())).zip(&content.chunks) {
+                if sent == Some(hash) || self.chunks.get(&hash).is_some_and(|id| sender.has(id)) {
+                    continue;
                 }
-                None if moment == Moment::Running => {}
-                None => return Err(LayerError::Changed(path.as_path().to_owned()).into()),
+                match self.scanner.read(path, content, cell).ok().filter(|bytes| files::hash(bytes) == hash) {
+                    Some(bytes) => {
+                        let pieces = bytes.chunks(PIECE).map(|piece| sender.data(piece)).collect::<io::Result<_>>()?;
+                        self.chunks.insert(hash, sender.node(&hash.0, pieces)?);
+                    }
+                    None if moment == Moment::Running => complete.remove(path),
+                    None => return Err(LayerError::Changed(path.as_path().to_owned()).into()),
+                }
             }
         }
-        Ok(bytes)
+        self.sent = complete;
+        Ok(sender.added() - before)
     }
 
     /// The [root](Tree::root) of the last round's tree.
@@ -82,17 +95,38 @@ impl TreeSaver {
     /// # Errors
     /// Those of the stream.
     pub fn finish(&mut self, sender: &mut Sender) -> io::Result<Id> {
-        let used: HashSet<Hash> = self.tree.chunks().map(|(_, hash)| hash).collect();
-        self.chunks.retain(|hash, _| used.contains(hash));
-        let mut entries = Vec::with_capacity(self.tree.entries.len());
-        for mut entry in self.tree.entries().cloned() {
-            let hashes =
-                if let Kind::File(content) = &mut entry.kind { std::mem::take(&mut content.chunks) } else { vec![] };
-            let chunks = hashes.iter().map(|hash| self.chunks.get(hash).copied()).collect::<Option<_>>();
-            let label = bincode::serde::encode_to_vec(&entry, bincode::config::standard()).map_err(io::Error::other)?;
-            entries.push(sender.node(&label, chunks.ok_or_else(|| io::Error::other("a chunk was not saved"))?)?);
+        if self.chunks.len() > 2 * self.tree.totals().chunks {
+            let used: HashSet<Hash> = self.tree.chunks().map(|(_, hash)| hash).collect();
+            self.chunks.retain(|hash, _| used.contains(hash));
         }
-        sender.node(&[], entries)
+        let (before, ids) = match self.finished.take() {
+            Some(same) if same.0 == self.tree => return Ok(self.finished.insert(same).2),
+            other => other.map(|(tree, ids, _)| (tree, ids)).unwrap_or_default(),
+        };
+        // Between two differences the entries have the nodes that they had.
+        let (mut entries, mut next) = (Vec::with_capacity(self.tree.len()), 0);
+        for (old, new) in self.tree.differences(&before) {
+            let kept = match new.and_then(|new| self.tree.index_of(&new.path)) {
+                Some(index) => index - entries.len(),
+                None => old.and_then(|old| before.index_of(&old.path)).map_or(0, |index| index - next),
+            };
+            entries.extend_from_slice(&ids[next..next + kept]);
+            next += kept + usize::from(old.is_some());
+            entries.extend(new.map(|new| self.add_entry(sender, new)).transpose()?);
+        }
+        entries.extend_from_slice(&ids[next..]);
+        let id = sender.node(&[], entries.clone())?;
+        self.finished = Some((self.tree.clone(), entries, id));
+        Ok(id)
+    }
+
+    fn add_entry(&self, sender: &mut Sender, entry: &Entry) -> io::Result<Id> {
+        let mut entry = entry.clone();
+        let hashes =
+            if let Kind::File(content) = &mut entry.kind { std::mem::take(&mut content.chunks) } else { vec![] };
+        let chunks = hashes.iter().map(|hash| self.chunks.get(hash).copied()).collect::<Option<_>>();
+        let label = bincode::serde::encode_to_vec(&entry, bincode::config::standard()).map_err(io::Error::other)?;
+        sender.node(&label, chunks.ok_or_else(|| io::Error::other("a chunk was not saved"))?)
     }
 }
 
@@ -101,7 +135,7 @@ impl TreeSaver {
 /// # Errors
 /// Those of the store and of `write`.
 pub fn saved_changes(store: &Store, id: &Id, form: Form, mut write: impl Write) -> Result<(), SessionError> {
-    let (mut tree, mut nodes, mut weight) = (Tree::default(), HashMap::new(), 0);
+    let (mut entries, mut nodes, mut weight) = (Vec::new(), HashMap::new(), 0);
     for entry in store.node(id)?.children {
         let node = store.node(&entry)?;
         let mut entry: Entry = decode(&node.label)?;
@@ -116,11 +150,13 @@ pub fn saved_changes(store: &Store, id: &Id, form: Form, mut write: impl Write) 
         if weight > WEIGHT_MAX {
             return Err(corrupt("its tree is too large").into());
         }
-        tree.entries.push(Arc::new(entry));
+        entries.push(entry);
     }
-    tree.check(form, &Limits::default())?;
+    let tree = apply(&Tree::default(), &[], entries)?;
+    tree.check(&Tree::default(), form, &Limits::default())?;
     write.write_all(&GREETING)?;
-    tell(&mut write, None, &tree)?;
+    tell(&mut write, None, &tree, false)?;
+    FromSource::End(tree.root()).write(&mut write)?;
     for (place, hash) in tree.chunks() {
         let (Some(node), Some((_, content, cell))) = (nodes.remove(&hash), tree.chunk(place)) else { continue };
         let mut filled = Vec::new();
@@ -130,13 +166,10 @@ pub fn saved_changes(store: &Store, id: &Id, form: Form, mut write: impl Write) 
                 return Err(corrupt("an oversized chunk").into());
             }
         }
-        let mut data = Vec::with_capacity(filled.len());
-        for part in content.parts(cell) {
-            let [from, to] =
-                [part.offset, part.end()].map(|at| usize::try_from(at - cell * CHUNK).unwrap_or(usize::MAX));
-            data.extend_from_slice(filled.get(from..to).ok_or_else(|| corrupt("a truncated chunk"))?);
+        if filled.len() < content.cell_length(cell) {
+            return Err(corrupt("a truncated chunk").into());
         }
-        place.answer(&mut write, Some(&data))?;
+        place.answer(&mut write, Pages::ALL, &Pages::ALL.gather(content, cell, &filled))?;
     }
     FromSource::End(tree.root()).write(&mut write)?;
     Ok(write.flush()?)
@@ -161,9 +194,9 @@ mod tests {
         fs::hard_link(source.join("sparse"), source.join("twin")).unwrap();
         let mut sender = Sender::new(Box::new(File::create(&backup).unwrap()), None).unwrap();
         let mut saver = TreeSaver::open(&source, Form::Plain).unwrap();
-        assert!(saver.round(&mut sender, Moment::Running).unwrap() >= 300_000);
+        assert!(saver.round(&mut sender, Moment::Running).unwrap() > 0);
         sparse.write_all_at(b"changed", 5_000_100).unwrap();
-        assert_eq!(saver.round(&mut sender, Moment::Stopped).unwrap(), CHUNK);
+        assert!((PIECE..2 * PIECE).contains(&saver.round(&mut sender, Moment::Stopped).unwrap().try_into().unwrap()));
         let id = saver.finish(&mut sender).unwrap();
         sender.commit(Some(id), &[]).unwrap();
 

@@ -13,7 +13,7 @@ mod finder;
 mod missing;
 mod plan;
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::fs::File;
 use std::hash::{BuildHasher, RandomState};
@@ -33,15 +33,13 @@ use self::attributes::{set_attributes, times};
 use self::finder::{ChunkFinder, Trash};
 pub use self::missing::MissingChunk;
 use self::missing::{ChunkLocation, MissingChunks};
-use self::plan::Plan;
+pub use self::plan::Plan;
 use crate::files;
+use crate::pages::Pages;
 use crate::path::LayerPath;
 use crate::scan::scan;
-use crate::tree::{CHUNK, Content, Entry, Extent, Kind, Tree, merge};
+use crate::tree::{CHUNK, Content, Entry, Extent, Kind, Tree, UNKNOWN};
 use crate::{Allocate, Form, LayerError, Limits};
-
-/// A chunk whose content is not known: no content has this hash.
-const UNKNOWN: Hash = Hash::ZERO;
 
 /// Freeing less is done in no time.
 const LARGE: u64 = 4 << 20;
@@ -68,7 +66,7 @@ pub struct Stage {
     /// Large files that left the tree, kept open: the disk's work of freeing them begins when this is emptied.
     left: Vec<OwnedFd>,
     /// What lies in the tree.
-    have: BTreeMap<LayerPath, Arc<Entry>>,
+    have: Tree,
     /// What still needs its attributes, whatever is recorded.
     unset: BTreeSet<LayerPath>,
     /// Directories in which names came or went, and whose time moved by that.
@@ -99,7 +97,7 @@ impl Stage {
             allocator: None,
             trash: None,
             left: Vec::new(),
-            have: BTreeMap::new(),
+            have: Tree::default(),
             unset: BTreeSet::new(),
             touched: BTreeSet::new(),
             unwritten: BTreeSet::new(),
@@ -124,8 +122,7 @@ impl Stage {
 
     /// Reads what lies in the tree; a trash that was left there is a directory like others.
     pub fn look_again(&mut self) -> Result<(), LayerError> {
-        let entries = scan(&self.place, self.form, &self.limits)?.entries;
-        self.have = entries.into_iter().map(|entry| (entry.path.clone(), entry)).collect();
+        self.have = scan(&self.place, self.form, &self.limits)?;
         // The root is always there.
         self.is_unsure = self.have.len() > 1;
         self.unset.clear();
@@ -136,14 +133,15 @@ impl Stage {
 
     /// What lies in the tree, as recorded.
     pub fn has(&self) -> Tree {
-        Tree { entries: self.have.values().cloned().collect() }
+        self.have.clone()
     }
 
     /// Lays out all names of `target`, which was checked, and all of its content that lies somewhere in the tree; says what does not.
-    pub fn lay(&mut self, target: &Tree) -> Result<Vec<MissingChunk>, LayerError> {
-        let had: Vec<_> = self.have.values().cloned().collect();
+    /// If `is_brief`, only a [small](Tree::is_small) tree is searched beyond the files that change.
+    pub fn lay(&mut self, target: &Tree, is_brief: bool) -> Result<Vec<MissingChunk>, LayerError> {
+        let had = self.have.clone();
         let plan = Plan::from(&had, target);
-        let mut finder = ChunkFinder::new(had, &plan);
+        let mut finder = ChunkFinder::new(&had, &plan, !is_brief || had.is_small());
         for path in plan.gone.iter().rev() {
             self.remove(path, &mut finder)?;
         }
@@ -154,7 +152,7 @@ impl Stage {
             self.make(entry, target, &mut finder)?;
             files.extend(entry.kind.content().map(|content| (entry, content)));
         }
-        for entry in &plan.changed {
+        for entry in plan.changed.values() {
             self.change(entry, target)?;
             changed.extend(entry.kind.content().map(|content| (entry, content)));
         }
@@ -175,11 +173,34 @@ impl Stage {
     pub fn fill(&mut self, lack: &MissingChunk, bytes: &[u8], as_it_is: bool) -> Result<bool, LayerError> {
         let hash = files::hash(bytes);
         if hash == lack.hash {
-            lack.locations.iter().try_for_each(|location| self.write(location, bytes, hash))?;
+            lack.locations.iter().try_for_each(|location| self.write(location, bytes, hash, Pages::ALL))?;
         } else if as_it_is {
-            self.write(&lack.locations[0], bytes, hash)?;
+            self.write(&lack.locations[0], bytes, hash, Pages::ALL)?;
         }
         Ok(hash == lack.hash)
+    }
+
+    /// Completes the chunk that lies at one of the locations with the data of some pages. Says whether that was what was lacked,
+    /// and writes nothing otherwise.
+    pub fn patch(
+        &mut self,
+        lack: &MissingChunk,
+        (path, cell): (&LayerPath, u64),
+        pages: Pages,
+        data: &[u8],
+    ) -> Result<bool, LayerError> {
+        let file = self.file(path)?;
+        let Some(content) = self.content(path) else { return Ok(false) };
+        let mut bytes = vec![0; content.cell_length(cell)];
+        files::read_cell(&file, content, cell, &mut bytes).map_err(self.io("read", path))?;
+        if pages.scatter(content, cell, data, &mut bytes).is_none() || files::hash(&bytes) != lack.hash {
+            return Ok(false);
+        }
+        for location in &lack.locations {
+            let is_patched = (&location.path, location.cell) == (path, cell);
+            self.write(location, &bytes, lack.hash, if is_patched { pages } else { Pages::ALL })?;
+        }
+        Ok(true)
     }
 
     /// Gives everything that changed its attributes, and says how many chunks are not those of `target`.
@@ -200,18 +221,17 @@ impl Stage {
             let dir = files::open_dir(&self.tree, &path).map_err(self.io("open", &path))?;
             rustix::fs::futimens(&dir, &times(&entry.attributes)).map_err(self.io("set the time of", &path))?;
         }
-        let mut lacking = 0;
-        merge(self.have.values(), &target.entries, |pair| {
-            lacking += match pair {
-                (Some(have), Some(entry)) if Arc::ptr_eq(have, entry) || have == entry => 0,
-                (Some(have), Some(entry)) => {
-                    let (have, entry) = (have.kind.content(), entry.kind.content());
-                    let (have, entry) = (have.map_or(&[][..], |c| &c.chunks), entry.map_or(&[][..], |c| &c.chunks));
-                    have.iter().zip(entry).filter(|(have, wanted)| have != wanted).count().max(1) as u64
-                }
-                _ => 1,
-            };
-        });
+        // The record shares its pages with the target from here on, so that the next comparison is short.
+        let (had, mut lacking) = (mem::replace(&mut self.have, target.clone()), 0);
+        for (have, entry) in target.differences(&had) {
+            let chunks = |entry: Option<&'_ Arc<Entry>>| Some(entry?.kind.content()?.chunks.clone());
+            let pairs = chunks(have).into_iter().flatten().zip(chunks(entry).into_iter().flatten());
+            lacking += pairs.filter(|(have, wanted)| have != wanted).count().max(1) as u64;
+            match have {
+                Some(have) => self.have.insert(have.clone()),
+                None => entry.into_iter().for_each(|entry| self.have.remove(&entry.path)),
+            }
+        }
         Ok(lacking)
     }
 
@@ -293,8 +313,8 @@ impl Stage {
         remove().map_err(LayerError::io("remove", &self.shown.join(&trash.name)))
     }
 
-    fn remove(&mut self, path: &LayerPath, finder: &mut ChunkFinder) -> Result<(), LayerError> {
-        let Some(entry) = self.have.get(path).cloned() else { return Ok(()) };
+    fn remove(&mut self, path: &LayerPath, finder: &mut ChunkFinder<'_>) -> Result<(), LayerError> {
+        let Some(entry) = self.have.at(path).cloned() else { return Ok(()) };
         let dir = self.dir(path)?;
         let unlink = |flags| rustix::fs::unlinkat(&*dir, path.name(), flags).map_err(io::Error::from);
         match &entry.kind {
@@ -327,7 +347,7 @@ impl Stage {
     }
 
     /// Makes a name. A file is empty at first, or one from the trash that has the same content.
-    fn make(&mut self, entry: &Arc<Entry>, target: &Tree, finder: &mut ChunkFinder) -> Result<(), LayerError> {
+    fn make(&mut self, entry: &Arc<Entry>, target: &Tree, finder: &mut ChunkFinder<'_>) -> Result<(), LayerError> {
         let (path, dir) = (&entry.path, self.dir(&entry.path)?);
         let (dir, name) = (&*dir, path.name());
         let is_there = self.is_mounted && self.make_way(dir, entry, target)?;
@@ -357,7 +377,7 @@ impl Stage {
             self.unset.insert(path.clone());
         }
         let made = Entry { path: path.clone(), kind, attributes: entry.attributes.clone() };
-        self.have.insert(path.clone(), Arc::new(made));
+        self.have.insert(Arc::new(made));
         Ok(())
     }
 
@@ -401,7 +421,7 @@ impl Stage {
 
     /// Records everything of a changed entry but its content.
     fn change(&mut self, entry: &Arc<Entry>, target: &Tree) -> Result<(), LayerError> {
-        let Some(have) = self.have.get(&entry.path) else { return Ok(()) };
+        let Some(have) = self.have.at(&entry.path) else { return Ok(()) };
         let kind = match &have.kind {
             Kind::File(content) => Kind::File(content.clone()),
             _ => entry.kind.clone(),
@@ -412,17 +432,16 @@ impl Stage {
         }
         let entry = Entry { path: entry.path.clone(), kind, attributes: entry.attributes.clone() };
         self.unset.insert(entry.path.clone());
-        self.have.insert(entry.path.clone(), Arc::new(entry));
+        self.have.insert(Arc::new(entry));
         Ok(())
     }
 
     /// Gives a file the length and holes that it should have, and says which chunks it lacks.
     fn reshape(&mut self, path: &LayerPath, wanted: &Content) -> Result<Vec<(ChunkLocation, Hash)>, LayerError> {
         let Some(old) = self.content(path).filter(|old| *old != wanted).cloned() else { return Ok(Vec::new()) };
-        let known: HashMap<u64, Hash> = old.cells().zip(old.chunks.iter().copied()).collect();
         let (mut chunks, mut lacks) = (Vec::with_capacity(wanted.chunks.len()), Vec::new());
-        for (at, (cell, &hash)) in wanted.cells().zip(&wanted.chunks).enumerate() {
-            let is_there = known.get(&cell) == Some(&hash) && old.parts(cell).eq(wanted.parts(cell));
+        for (at, ((cell, known), &hash)) in wanted.cells_in(Some(&old)).zip(&wanted.chunks).enumerate() {
+            let is_there = known == Some(hash);
             chunks.push(if is_there { hash } else { UNKNOWN });
             if !is_there {
                 lacks.push((ChunkLocation { path: path.clone(), cell, at }, hash));
@@ -450,7 +469,7 @@ impl Stage {
     }
 
     /// Writes a chunk that lies somewhere in the tree, and says whether there was one.
-    fn copy(&mut self, finder: &mut ChunkFinder, location: &ChunkLocation, hash: Hash) -> Result<bool, LayerError> {
+    fn copy(&mut self, finder: &mut ChunkFinder<'_>, location: &ChunkLocation, hash: Hash) -> Result<bool, LayerError> {
         if !finder.read(hash, &self.tree, self.trash.as_ref()) {
             return Ok(false);
         }
@@ -458,24 +477,24 @@ impl Stage {
         let length = self.content(&location.path).map_or(0, |content| content.cell_length(location.cell));
         let fits = bytes.len() == length;
         if fits {
-            self.write(location, &bytes, hash)?;
+            self.write(location, &bytes, hash, Pages::ALL)?;
         }
         finder.buffer = bytes;
         Ok(fits)
     }
 
-    fn write(&mut self, location: &ChunkLocation, bytes: &[u8], hash: Hash) -> Result<(), LayerError> {
+    fn write(&mut self, location: &ChunkLocation, bytes: &[u8], hash: Hash, pages: Pages) -> Result<(), LayerError> {
         self.take_room((bytes.len() as u64).max(BLOCK))?;
         let file = self.file(&location.path)?;
         let Some(content) = self.content(&location.path) else { return Ok(()) };
-        for part in content.parts(location.cell) {
-            let (from, to) = files::within(location.cell, part, bytes.len());
+        for span in pages.spans(content, location.cell) {
+            let part = Extent { offset: location.cell * CHUNK + span.start as u64, length: span.len() as u64 };
             if let Some(allocator) = &self.allocator {
                 allocator.allocate(&file, part).map_err(self.io("allocate", &location.path))?;
             }
-            file.write_all_at(&bytes[from..to], part.offset).map_err(self.io("write", &location.path))?;
+            file.write_all_at(&bytes[span], part.offset).map_err(self.io("write", &location.path))?;
         }
-        if let Some(Kind::File(content)) = self.have.get_mut(&location.path).map(|have| &mut Arc::make_mut(have).kind) {
+        if let Some(Entry { kind: Kind::File(content), .. }) = self.have.at_mut(&location.path) {
             content.chunks[location.at] = hash;
         }
         Ok(())
@@ -495,12 +514,12 @@ impl Stage {
     }
 
     fn content(&self, path: &LayerPath) -> Option<&Content> {
-        self.have.get(path)?.kind.content()
+        self.have.at(path)?.kind.content()
     }
 
     fn set_content(&mut self, path: &LayerPath, content: Content) {
-        if let Some(have) = self.have.get_mut(path) {
-            Arc::make_mut(have).kind = Kind::File(content);
+        if let Some(have) = self.have.at_mut(path) {
+            have.kind = Kind::File(content);
         }
     }
 

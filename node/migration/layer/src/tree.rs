@@ -4,12 +4,14 @@
 //! (databases) or by appending (logs), where fixed chunking loses nothing. Content-defined chunking would find shifted
 //! data at a third of the speed, and files with shifted data are small: a chunk or two.
 
+mod list;
+
 use std::collections::HashSet;
-use std::sync::Arc;
 
 use godwit_protocol::Hash;
 use serde::{Deserialize, Serialize};
 
+pub use self::list::Tree;
 use crate::bounded::at_most;
 use crate::path::LayerPath;
 use crate::{Form, LayerError, Limits, is_overlays};
@@ -26,24 +28,33 @@ const XATTR_VALUE_MAX: usize = 65_536;
 /// Attributes of one file. ext4 has room for a few dozen.
 const XATTRS_MAX: usize = 1024;
 /// Ranges of data of one file: 64 MiB in memory.
-const EXTENTS_MAX: usize = 4 << 20;
+pub(crate) const EXTENTS_MAX: usize = 4 << 20;
 /// Linux's limit for a link's target.
 const TARGET_MAX: usize = 4095;
 /// What fits the kernel's device numbers.
 const MAJOR_MAX: u32 = 0xfff;
 const MINOR_MAX: u32 = 0xf_ffff;
 
-/// Everything of a layer, the root first, in the order of paths.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Tree {
-    pub(crate) entries: Vec<Arc<Entry>>,
-}
+/// The entries and chunks of a tree that can be searched within a freeze: half a millisecond.
+const SMALL_TREE: usize = 4096;
+
+const MISSING_LINK: &str = "hard link to a missing entry";
+
+/// A chunk whose content is not known: no content has this hash.
+pub(crate) const UNKNOWN: Hash = Hash::ZERO;
 
 /// Identifies a chunk in the round's tree, by its entry and its index in that file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ChunkIndex {
     pub entry: u32,
     pub chunk: u32,
+}
+
+impl ChunkIndex {
+    /// Above all sizes there is no such place, and nobody can ask for it.
+    pub(crate) fn new(entry: usize, cell: u64) -> Self {
+        Self { entry: u32::try_from(entry).unwrap_or(u32::MAX), chunk: u32::try_from(cell).unwrap_or(u32::MAX) }
+    }
 }
 
 /// One name in a layer.
@@ -152,6 +163,10 @@ impl Kind {
     pub(crate) fn is_directory(&self) -> bool {
         matches!(self, Self::Directory { .. })
     }
+
+    fn can_be_linked(&self) -> bool {
+        self.has_attributes() && !self.is_directory()
+    }
 }
 
 impl Content {
@@ -163,6 +178,32 @@ impl Content {
             next = next.max(extent.end().div_ceil(CHUNK));
             first..next
         })
+    }
+
+    /// As [`Self::cells`], each with the hash of the chunk that `old` has in its place, if that has the same length and holes.
+    pub(crate) fn cells_in<'a>(&'a self, old: Option<&'a Self>) -> impl Iterator<Item = (u64, Option<Hash>)> {
+        let alike = old.map_or(0, |old| self.alike_until(old) / CHUNK);
+        let mut olds = old.into_iter().flat_map(|old| old.cells().zip(&old.chunks)).peekable();
+        let fits = move |old: &Self, cell| {
+            cell < alike || (old.cell_length(cell) == self.cell_length(cell) && old.parts(cell).eq(self.parts(cell)))
+        };
+        self.cells().map(move |cell| {
+            while olds.next_if(|(its, _)| *its < cell).is_some() {}
+            let found = olds.next_if(|(its, _)| *its == cell && old.is_some_and(|old| fits(old, cell)));
+            (cell, found.map(|(_, hash)| *hash))
+        })
+    }
+
+    /// An offset below which both have the same holes.
+    fn alike_until(&self, other: &Self) -> u64 {
+        let mut end = 0;
+        for (ours, theirs) in self.extents.iter().zip(&other.extents).take_while(|(a, b)| a.offset == b.offset) {
+            end = ours.end().min(theirs.end());
+            if ours != theirs {
+                break;
+            }
+        }
+        end
     }
 
     /// What the chunk with this index is; none where it is all hole.
@@ -214,7 +255,7 @@ impl Content {
         if self.extents.len() > EXTENTS_MAX {
             return Err("more holes than the limit");
         }
-        if self.chunks.contains(&Hash::ZERO) {
+        if self.chunks.contains(&UNKNOWN) {
             return Err("a chunk without a hash");
         }
         if end.is_some_and(|end| end > self.size) {
@@ -269,6 +310,10 @@ impl Entry {
         self.path.weight() + xattrs + kind
     }
 
+    fn escapes(&self) -> LayerError {
+        LayerError::Escapes(self.path.as_path().to_owned())
+    }
+
     fn check(&self, form: Form) -> Result<(), &'static str> {
         self.attributes.check(form)?;
         if !self.kind.has_attributes() && self.attributes != Attributes::default() {
@@ -292,27 +337,31 @@ impl Entry {
 }
 
 impl Tree {
-    /// Its entries, the root first, in the order of paths.
-    pub fn entries(&self) -> impl ExactSizeIterator<Item = &Entry> {
-        self.entries.iter().map(AsRef::as_ref)
-    }
-
     /// The bytes of all files' data, holes not counted.
     #[must_use]
     pub fn data(&self) -> u64 {
-        self.entries().filter_map(|entry| entry.kind.content()).map(Content::data).sum()
+        self.totals().data
+    }
+
+    /// Whether the last changes may leave out any chunk that it has. In a larger tree that search would lengthen the freeze.
+    pub(crate) fn is_small(&self) -> bool {
+        self.len() + self.totals().chunks <= SMALL_TREE
     }
 
     /// What the source signs: BLAKE3 of the canonical bytes, which are the number of entries and each entry in
     /// [bincode's standard form](https://docs.rs/bincode/2/bincode/config/fn.standard.html), behind a line that says what they are.
     #[must_use]
     pub fn root(&self) -> Hash {
+        *self.cached_root().get_or_init(|| self.hash())
+    }
+
+    fn hash(&self) -> Hash {
         // The hash is fastest over many bytes at a time.
         const PIECE: usize = 64 * 1024;
         let mut hasher = blake3::Hasher::new();
         let mut bytes = Vec::with_capacity(2 * PIECE);
         bytes.extend_from_slice(b"godwit/layer/1\n");
-        bytes.extend((self.entries.len() as u64).to_le_bytes());
+        bytes.extend((self.len() as u64).to_le_bytes());
         for entry in self.entries() {
             bincode::serde::encode_into_std_write(entry, &mut bytes, bincode::config::standard())
                 .expect("memory takes all that an entry is made of");
@@ -324,69 +373,76 @@ impl Tree {
         Hash(*hasher.update(&bytes).finalize().as_bytes())
     }
 
-    /// Whether it can be laid out below a directory without touching anything outside, within the limits.
-    ///
-    /// # Errors
-    /// [`LayerError`] names the first entry that is wrong.
-    pub fn check(&self, form: Form, limits: &Limits) -> Result<(), LayerError> {
-        if self.entries.len() > limits.entries {
+    /// Whether it can be laid out below a directory without touching anything outside, within the limits. Only its differences
+    /// from `checked` are looked at, which is empty or has passed this check.
+    pub(crate) fn check(&self, checked: &Self, form: Form, limits: &Limits) -> Result<(), LayerError> {
+        if self.len() > limits.entries {
             return Err(LayerError::TooMany(limits.entries));
         }
-        if !self.entries.first().is_some_and(|root| root.path.is_root() && root.kind.is_directory()) {
+        let is_directory = |path: &LayerPath| self.at(path).is_some_and(|entry| entry.kind.is_directory());
+        if !is_directory(&LayerPath::ROOT) {
             return Err(LayerError::malformed(&LayerPath::ROOT, "the root must be a directory"));
         }
-        let (mut dirs, mut firsts) = (HashSet::new(), HashSet::new());
-        let (mut room, mut data, mut extents) = (limits.content, limits.data, limits.extents);
-        let mut before: Option<&LayerPath> = None;
-        for entry in self.entries() {
-            let path = &entry.path;
-            let wrong = |what| LayerError::malformed(path, what);
-            entry.check(form).map_err(wrong)?;
-            if before.is_some_and(|before| before >= path) {
-                return Err(wrong("out of order"));
-            }
-            before = Some(path);
-            if !path.is_root() && !dirs.contains(path.split_parent()) {
-                return Err(LayerError::Escapes(path.as_path().to_owned()));
-            }
-            match &entry.kind {
-                Kind::Directory { .. } => {
-                    dirs.insert(path.bytes());
+        let (mut unlinked, mut parent) = (HashSet::new(), LayerPath::ROOT);
+        for (old, new) in self.differences(checked) {
+            if let Some(new) = new {
+                self.check_entry(new, form)?;
+                if !new.path.is_in(&parent) {
+                    parent = Some(new.path.parent()).filter(is_directory).ok_or_else(|| new.escapes())?;
                 }
-                Kind::Link(first) if !firsts.contains(first) => return Err(wrong("hard link to a missing entry")),
-                Kind::Link(_) | Kind::Whiteout => {}
-                kind => {
-                    firsts.insert(path);
-                    let content = kind.content();
-                    data = data.checked_sub(content.map_or(0, Content::data)).ok_or(LayerError::NoRoom(limits.data))?;
-                    room = content.map_or(Some(room), |content| room.checked_sub(content.size)).ok_or_else(|| {
-                        LayerError::TooLarge { path: path.as_path().to_owned(), limit: limits.content }
-                    })?;
-                    extents = extents
-                        .checked_sub(content.map_or(0, |content| content.extents.len()))
-                        .ok_or_else(|| wrong("the files exceed the limit on holes"))?;
+            }
+            let Some(old) = old else { continue };
+            let becomes = |is: fn(&Kind) -> bool| new.is_some_and(|new| is(&new.kind));
+            if old.kind.can_be_linked() && !becomes(Kind::can_be_linked) {
+                unlinked.insert(&old.path);
+            } else if old.kind.is_directory() && !becomes(Kind::is_directory) {
+                let prefix = old.path.prefix();
+                if let Some(orphan) = self.from(&prefix).next().filter(|it| it.path.bytes().starts_with(&prefix)) {
+                    return Err(orphan.escapes());
                 }
             }
         }
-        Ok(())
+        if !unlinked.is_empty()
+            && let Some((path, _)) = self.links().find(|(_, first)| unlinked.contains(first))
+        {
+            return Err(LayerError::malformed(path, MISSING_LINK));
+        }
+        self.check_totals(limits)
     }
 
-    /// What makes this tree of another one: names that went, and entries that came or changed.
-    #[must_use]
-    pub(crate) fn since(&self, base: &Self) -> (Vec<LayerPath>, Vec<Arc<Entry>>) {
-        let (mut gone, mut new) = (Vec::new(), Vec::new());
-        merge(&base.entries, &self.entries, |pair| match pair {
-            (Some(old), None) => gone.push(old.path.clone()),
-            (Some(old), Some(entry)) if Arc::ptr_eq(old, entry) || old == entry => {}
-            (_, Some(entry)) => new.push(entry.clone()),
-            (None, None) => {}
+    fn check_entry(&self, entry: &Entry, form: Form) -> Result<(), LayerError> {
+        entry.check(form).map_err(|what| LayerError::malformed(&entry.path, what))?;
+        match &entry.kind {
+            Kind::Link(first) if *first >= entry.path || !self.at(first).is_some_and(|it| it.kind.can_be_linked()) => {
+                Err(LayerError::malformed(&entry.path, MISSING_LINK))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// An error names the file with the largest share.
+    fn check_totals(&self, limits: &Limits) -> Result<(), LayerError> {
+        let (totals, largest) = (self.totals(), |share: fn(&Content) -> u64| {
+            let entry = self.entries().max_by_key(|entry| entry.kind.content().map(share));
+            entry.map_or(LayerPath::ROOT, |entry| entry.path.clone())
         });
-        (gone, new)
+        if totals.data > limits.data {
+            Err(LayerError::NoRoom(limits.data))
+        } else if totals.content > limits.content {
+            Err(LayerError::TooLarge { path: largest(|file| file.size).as_path().to_owned(), limit: limits.content })
+        } else if totals.extents > limits.extents {
+            Err(LayerError::malformed(
+                &largest(|file| file.extents.len() as u64),
+                "the files exceed the limit on holes",
+            ))
+        } else {
+            Ok(())
+        }
     }
 
     /// The chunk at a place: its file, and its index in it.
     pub(crate) fn chunk(&self, place: ChunkIndex) -> Option<(&LayerPath, &Content, u64)> {
-        let entry = self.entries.get(place.entry as usize)?;
+        let entry = self.nth(place.entry as usize)?;
         let content = entry.kind.content()?;
         let cell = u64::from(place.chunk);
         content.parts(cell).next().map(|_| (&entry.path, content, cell))
@@ -394,19 +450,10 @@ impl Tree {
 
     /// All chunks: their places, and what they are.
     pub(crate) fn chunks(&self) -> impl Iterator<Item = (ChunkIndex, Hash)> {
-        self.entries.iter().enumerate().filter_map(|(at, entry)| Some((at, entry.kind.content()?))).flat_map(
-            |(at, content)| {
-                // Above all sizes there is no such place, and nobody can ask for it.
-                let number = |index: u64| u32::try_from(index).unwrap_or(u32::MAX);
-                let place = move |cell| ChunkIndex { entry: number(at as u64), chunk: number(cell) };
-                content.cells().zip(&content.chunks).map(move |(cell, &hash)| (place(cell), hash))
-            },
-        )
-    }
-
-    /// The entry at a path.
-    pub(crate) fn at(&self, path: &LayerPath) -> Option<&Arc<Entry>> {
-        self.entries.binary_search_by(|entry| entry.path.cmp(path)).ok().map(|index| &self.entries[index])
+        let files = self.entries().enumerate().filter_map(|(at, entry)| Some((at, entry.kind.content()?)));
+        files.flat_map(|(at, content)| {
+            content.cells().zip(&content.chunks).map(move |(cell, &hash)| (ChunkIndex::new(at, cell), hash))
+        })
     }
 }
 
@@ -414,32 +461,5 @@ impl LayerPath {
     /// About the bytes that an entry with this path takes, without what is special to it.
     pub(crate) fn weight(&self) -> usize {
         self.bytes().len() + 200
-    }
-
-    fn split_parent(&self) -> &[u8] {
-        let bytes = self.bytes();
-        &bytes[..bytes.iter().rposition(|&byte| byte == b'/').unwrap_or(0)]
-    }
-}
-
-/// Walks two lists of entries together, in the order of paths: what has one path comes as a pair.
-pub(crate) fn merge<'a>(
-    old: impl IntoIterator<Item = &'a Arc<Entry>>,
-    new: impl IntoIterator<Item = &'a Arc<Entry>>,
-    mut each: impl FnMut((Option<&'a Arc<Entry>>, Option<&'a Arc<Entry>>)),
-) {
-    let (mut old, mut new) = (old.into_iter().peekable(), new.into_iter().peekable());
-    loop {
-        let order = match (old.peek(), new.peek()) {
-            (Some(old), Some(new)) => old.path.cmp(&new.path),
-            (Some(_), None) => std::cmp::Ordering::Less,
-            (None, Some(_)) => std::cmp::Ordering::Greater,
-            (None, None) => return,
-        };
-        each(match order {
-            std::cmp::Ordering::Less => (old.next(), None),
-            std::cmp::Ordering::Equal => (old.next(), new.next()),
-            std::cmp::Ordering::Greater => (None, new.next()),
-        });
     }
 }

@@ -9,6 +9,7 @@
 //! | 2 | target | [`FromTarget`], bincode |
 //! | 3 | source | a chunk: index of the entry (u32) and of the chunk (u32) as asked, then its data without holes |
 //! | 4 | source | the chunk cannot be read, because the file was removed: the two indices |
+//! | 5 | source | some pages of a chunk: the two indices, a bit for each page of 4 KiB (u64), then their data without holes |
 //!
 //! The target begins with [`FromTarget::Have`]. Each round is [`FromSource::Round`], any number of
 //! [`FromSource::Changes`], and [`FromSource::End`]. Then the target requests chunks and the source replies in order,
@@ -17,6 +18,10 @@
 //!
 //! The [last changes](crate::changes()) are a greeting, a round with its changes and end, the chunks that the target
 //! lacks (which the source knows from its earlier requests), and the end again.
+//!
+//! A target that takes [edits](Edit), pages and [`FromSource::EndOn`] says so by an empty [`FromTarget::Want`] after its `Have`. A
+//! site of 0.4.0 sends none, and ignores one. Pages complete the chunk that lies in their place. If the result has another hash, the
+//! target asks once more, and gets the whole chunk.
 //!
 //! Invariant: the peer's input is bounded before it is parsed.
 
@@ -28,6 +33,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::LayerError;
 use crate::bounded::at_most;
+use crate::edit::Edit;
+use crate::pages::Pages;
 use crate::path::LayerPath;
 use crate::tree::{CELL, ChunkIndex, Entry};
 
@@ -37,13 +44,13 @@ const TAG_SOURCE: u8 = 1;
 const TAG_TARGET: u8 = 2;
 const TAG_CHUNK: u8 = 3;
 const TAG_UNREADABLE: u8 = 4;
+const TAG_PAGES: u8 = 5;
 
 /// A file of 256 GiB has a million chunks: 32 MiB of hashes in one entry, and as much for its holes.
 const MESSAGE_MAX: usize = 64 << 20;
 /// What a target says: a batch of places.
 const ASKED_MAX: usize = 16 << 10;
 const INDEX_BYTES: usize = 8;
-const CHUNK_MAX: usize = INDEX_BYTES + CELL;
 /// Entries travel in messages of about this size: the target reads one while the next is on its way.
 pub const CHANGES: usize = 1 << 20;
 /// Entries in one message, each of which takes at least 100 bytes in memory and may take less on the wire.
@@ -107,6 +114,11 @@ pub enum FromSource {
     },
     /// That was all; the tree's root.
     End(Hash),
+    /// A part of the changes: a file that stays one.
+    Edit(Edit),
+    /// That was all of the last changes, which are changes of the tree with this root. The new tree's root would take a pass over all
+    /// its entries, at both sites and within the freeze.
+    EndOn(Hash),
 }
 
 /// What the target says.
@@ -124,7 +136,7 @@ pub enum FromTarget {
 #[derive(Debug, PartialEq, Eq)]
 pub enum SourceFrame {
     Says(FromSource),
-    Chunk(ChunkIndex, Vec<u8>),
+    Chunk(ChunkIndex, Pages, Vec<u8>),
     Unreadable(ChunkIndex),
 }
 
@@ -166,14 +178,20 @@ impl SourceFrame {
         let (tag, length) = head(read)?;
         match tag {
             TAG_SOURCE => Ok(Self::Says(decode(&body(read, length, MESSAGE_MAX)?)?)),
-            TAG_CHUNK => {
-                let mut place = [0; INDEX_BYTES];
-                let data = length.checked_sub(INDEX_BYTES).ok_or(SessionError::Broken("chunk without an index"))?;
-                if length > CHUNK_MAX {
+            TAG_CHUNK | TAG_PAGES => {
+                let (mut place, mut pages) = ([0; INDEX_BYTES], Pages::ALL.0.to_le_bytes());
+                let mask = if tag == TAG_PAGES { &mut pages[..] } else { &mut [] };
+                let data = length.checked_sub(INDEX_BYTES + mask.len());
+                let data = data.ok_or(SessionError::Broken("chunk without an index"))?;
+                if data > CELL {
                     return Err(SessionError::Broken("oversized chunk"));
                 }
-                read.read_exact(&mut place)?;
-                Ok(Self::Chunk(ChunkIndex::from_bytes(place), body(read, data, CHUNK_MAX)?))
+                read.read_exact(&mut place).and_then(|()| read.read_exact(mask))?;
+                Ok(Self::Chunk(
+                    ChunkIndex::from_bytes(place),
+                    Pages(u64::from_le_bytes(pages)),
+                    body(read, data, CELL)?,
+                ))
             }
             TAG_UNREADABLE if length == INDEX_BYTES => {
                 let mut place = [0; INDEX_BYTES];
@@ -190,13 +208,24 @@ impl ChunkIndex {
         Self { entry: u32::from_le_bytes([a, b, c, d]), chunk: u32::from_le_bytes([e, f, g, h]) }
     }
 
-    /// Sends the chunk that was asked.
-    pub fn answer(self, write: &mut impl Write, data: Option<&[u8]>) -> Result<(), SessionError> {
-        let (tag, data) = data.map_or((TAG_UNREADABLE, &[][..]), |data| (TAG_CHUNK, data));
-        frame_head(write, tag, INDEX_BYTES + data.len())?;
-        write.write_all(&self.entry.to_le_bytes())?;
-        write.write_all(&self.chunk.to_le_bytes())?;
-        Ok(write.write_all(data)?)
+    /// Sends the data of these pages of the chunk, and returns its length.
+    pub fn answer(self, write: &mut impl Write, pages: Pages, data: &[u8]) -> Result<u64, SessionError> {
+        match pages {
+            Pages::ALL => self.frame(write, TAG_CHUNK, &[], data),
+            Pages(mask) => self.frame(write, TAG_PAGES, &mask.to_le_bytes(), data),
+        }
+        .map(|()| data.len() as u64)
+    }
+
+    /// Says that the chunk cannot be read.
+    pub fn refuse(self, write: &mut impl Write) -> Result<(), SessionError> {
+        self.frame(write, TAG_UNREADABLE, &[], &[])
+    }
+
+    fn frame(self, write: &mut impl Write, tag: u8, mask: &[u8], data: &[u8]) -> Result<(), SessionError> {
+        frame_head(write, tag, INDEX_BYTES + mask.len() + data.len())?;
+        let parts = [&self.entry.to_le_bytes(), &self.chunk.to_le_bytes(), mask, data];
+        Ok(parts.into_iter().try_for_each(|part| write.write_all(part))?)
     }
 }
 
@@ -227,7 +256,7 @@ fn body(read: &mut impl Read, length: usize, max: usize) -> Result<Vec<u8>, Sess
     if length > max {
         return Err(SessionError::Broken("oversized message"));
     }
-    let mut bytes = Vec::with_capacity(length.min(CHUNK_MAX));
+    let mut bytes = Vec::with_capacity(length.min(CELL));
     if read.take(length as u64).read_to_end(&mut bytes)? < length {
         return Err(SessionError::Lost(io::ErrorKind::UnexpectedEof.into()));
     }
@@ -268,11 +297,14 @@ mod tests {
         }
 
         #[test]
-        fn a_chunk_survives_the_wire(entry: u32, chunk: u32, data in proptest::option::of(proptest::collection::vec(any::<u8>(), 0..300))) {
+        fn a_chunk_survives_the_wire(entry: u32, chunk: u32, pages in prop_oneof![Just(Pages::ALL), any::<u64>().prop_map(Pages)], data in proptest::option::of(proptest::collection::vec(any::<u8>(), 0..300))) {
             let place = ChunkIndex { entry, chunk };
             let mut bytes = Vec::new();
-            place.answer(&mut bytes, data.as_deref()).unwrap();
-            let expected = data.map_or(SourceFrame::Unreadable(place), |data| SourceFrame::Chunk(place, data));
+            match &data {
+                Some(data) => drop(place.answer(&mut bytes, pages, data).unwrap()),
+                None => place.refuse(&mut bytes).unwrap(),
+            }
+            let expected = data.map_or(SourceFrame::Unreadable(place), |data| SourceFrame::Chunk(place, pages, data));
             prop_assert_eq!(SourceFrame::read(&mut bytes.as_slice()).unwrap(), expected);
         }
 
@@ -288,7 +320,9 @@ mod tests {
 
     #[test]
     fn what_is_too_long_is_refused_before_it_is_read() {
-        for (tag, length) in [(TAG_SOURCE, MESSAGE_MAX + 1), (TAG_CHUNK, CHUNK_MAX + 1), (TAG_UNREADABLE, 9), (9, 0)] {
+        for (tag, length) in
+            [(TAG_SOURCE, MESSAGE_MAX + 1), (TAG_CHUNK, INDEX_BYTES + CELL + 1), (TAG_UNREADABLE, 9), (9, 0)]
+        {
             let mut frame = vec![tag];
             frame.extend(u32::try_from(length).unwrap().to_le_bytes());
             assert!(matches!(SourceFrame::read(&mut frame.as_slice()), Err(SessionError::Broken(_))), "{tag}");

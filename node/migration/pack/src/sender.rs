@@ -2,6 +2,7 @@
 
 use std::collections::HashSet;
 use std::io::{self, BufReader, Read, Write};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::format::{self, BATCH, BLOBS_MAX, COMMIT, DATA, GREETING, HAVE, Id, LEVEL, NODE, STORED, UNCHANGED, array};
 
@@ -26,6 +27,13 @@ pub struct Sender {
     /// Whether the store's answer before the next checkpoint has been read.
     has_begun: bool,
     sent: u64,
+    added: u64,
+    generation: u64,
+}
+
+fn next_generation() -> u64 {
+    static LAST: AtomicU64 = AtomicU64::new(0);
+    LAST.fetch_add(1, Ordering::Relaxed) + 1
 }
 
 impl std::fmt::Debug for Sender {
@@ -42,7 +50,17 @@ impl Sender {
     pub fn new(mut write: Box<dyn Write + Send>, read: Option<Box<dyn Read + Send>>) -> io::Result<Self> {
         write.write_all(&GREETING)?;
         let (read, has) = (read.map(BufReader::new), HashSet::new());
-        Ok(Self { write, read, has, batches: Vec::new(), defers: false, has_begun: false, sent: 0 })
+        Ok(Self {
+            write,
+            read,
+            has,
+            batches: Vec::new(),
+            defers: false,
+            has_begun: false,
+            sent: 0,
+            added: 0,
+            generation: next_generation(),
+        })
     }
 
     /// Precedes each checkpoint. Afterwards [`Self::has`] may be false for blobs that were sent before.
@@ -54,6 +72,7 @@ impl Sender {
             [HAVE] => {
                 let count = (u32::from_le_bytes(array(read)?) as usize).min(BLOBS_MAX);
                 self.has = (0..count).map(|_| array(read)).collect::<io::Result<_>>()?;
+                self.generation = next_generation();
             }
             _ => return Err(format::corrupt("an unknown answer of the store")),
         }
@@ -65,6 +84,18 @@ impl Sender {
     #[must_use]
     pub fn has(&self, id: &Id) -> bool {
         self.has.contains(id)
+    }
+
+    /// Changes whenever [`Self::has`] may have become false for a blob. No other sender has the same.
+    #[must_use]
+    pub const fn generation(&self) -> u64 {
+        self.generation
+    }
+
+    /// The bytes of the blobs that were added and that the store lacked.
+    #[must_use]
+    pub const fn added(&self) -> u64 {
+        self.added
     }
 
     /// The bytes that were written to the stream.
@@ -107,6 +138,7 @@ impl Sender {
         let last = self.batches.len() - 1;
         format::push_record(&mut self.batches[last], kind, body)?;
         self.has.insert(id);
+        self.added += body.len() as u64;
         Ok(id)
     }
 

@@ -56,6 +56,7 @@ mod types;
 pub use doctor::Check;
 pub use error::{Error, ErrorKind};
 pub use godwit_dataplane::{NextHop, Range};
+pub use godwit_layer::missed_change;
 pub use spec::{BadSpec, Deploy, Port, Protocol, Spec, is_volume};
 pub use types::{
     Answer, Deployed, Description, Filled, Frozen, Layered, ListedContainer, LogLine, LogStream, Logs, Movability,

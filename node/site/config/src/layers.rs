@@ -11,7 +11,8 @@ use super::misspelling::nearest;
 use super::{Config, DEFAULT_FILE, parse, removed};
 
 /// Variables that begin like settings and are none: they are the CLI's own.
-const OTHER_VARIABLES: [&str; 4] = ["GODWIT_CONFIG", "GODWIT_API", "GODWIT_API_TOKEN", "GODWIT_API_FINGERPRINT"];
+const OTHER_VARIABLES: [&str; 5] =
+    ["GODWIT_CONFIG", "GODWIT_API", "GODWIT_API_TOKEN", "GODWIT_API_FINGERPRINT", "GODWIT_COMPARE_SCANS"];
 
 /// A configuration file is a few KB.
 const FILE_MAX: u64 = 1024 * 1024;

@@ -1,6 +1,6 @@
 //! Finds content that the staged tree already holds, in place or in the trash, so that it is not transferred again.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::fs::File;
 use std::os::fd::OwnedFd;
 use std::path::Path;
@@ -12,7 +12,7 @@ use rustix::fs::OFlags;
 use super::plan::Plan;
 use crate::files;
 use crate::path::LayerPath;
-use crate::tree::{CELL, Content, Entry};
+use crate::tree::{CELL, Content, Entry, Tree};
 
 /// A directory in the tree's root, there while names are laid out.
 pub(super) struct Trash {
@@ -23,17 +23,18 @@ pub(super) struct Trash {
 }
 
 /// Finds chunks that lie in the tree already.
-pub(super) struct ChunkFinder {
+pub(super) struct ChunkFinder<'a> {
     /// The tree as it was.
-    had: Vec<Arc<Entry>>,
-    /// Files that will be written over.
-    changed: HashSet<LayerPath>,
-    index: Option<HashMap<Hash, (usize, u64)>>,
+    had: &'a Tree,
+    plan: &'a Plan,
+    /// Whether the files that the plan leaves alone are searched too.
+    is_thorough: bool,
+    index: Option<HashMap<Hash, (&'a Entry, u64)>>,
     /// Files that lie elsewhere by now.
     moved: HashMap<LayerPath, Moved>,
     /// Files in the trash, by a part of their content.
     donors: HashMap<(u64, Option<Hash>), Vec<Arc<Entry>>>,
-    open: Option<(usize, File)>,
+    open: Option<(&'a LayerPath, File)>,
     pub buffer: Vec<u8>,
 }
 
@@ -43,11 +44,10 @@ enum Moved {
     Tree(LayerPath),
 }
 
-impl ChunkFinder {
-    pub fn new(had: Vec<Arc<Entry>>, plan: &Plan) -> Self {
-        let changed = plan.changed.iter().map(|entry| entry.path.clone()).collect();
+impl<'a> ChunkFinder<'a> {
+    pub fn new(had: &'a Tree, plan: &'a Plan, is_thorough: bool) -> Self {
         let (moved, donors) = (HashMap::new(), HashMap::new());
-        Self { had, changed, index: None, moved, donors, open: None, buffer: Vec::new() }
+        Self { had, plan, is_thorough, index: None, moved, donors, open: None, buffer: Vec::new() }
     }
 
     pub fn trashed(&mut self, entry: &Arc<Entry>, name: String) {
@@ -70,18 +70,17 @@ impl ChunkFinder {
 
     /// Reads a chunk into the buffer; whether there is one and it is what it should be.
     pub fn read(&mut self, hash: Hash, tree: &OwnedFd, trash: Option<&Trash>) -> bool {
-        let (had, changed) = (&self.had, &self.changed);
+        let (had, plan) = (self.had, self.plan);
         let index = self.index.get_or_insert_with(|| {
-            let files = had.iter().enumerate().filter_map(|(at, entry)| Some((at, &entry.path, entry.kind.content()?)));
             // The last one counts: one that is not written over, if there is one.
-            let (first, last): (Vec<_>, Vec<_>) = files.partition(|(_, path, _)| changed.contains(*path));
-            let files = first.into_iter().chain(last);
-            files.flat_map(|(at, _, c)| c.cells().zip(&c.chunks).map(move |(cell, &hash)| (hash, (at, cell)))).collect()
+            let planned = plan.changed.keys().chain(&plan.gone).filter_map(|path| had.at(path)).map(AsRef::as_ref);
+            let others = self.is_thorough.then(|| had.entries().filter(|it| !plan.changed.contains_key(&it.path)));
+            let files = planned.chain(others.into_iter().flatten()).filter_map(|it| Some((it, it.kind.content()?)));
+            files.flat_map(|(it, c)| c.cells().zip(&c.chunks).map(move |(cell, &hash)| (hash, (it, cell)))).collect()
         });
-        let Some(&(at, cell)) = index.get(&hash) else { return false };
-        let Some(content) = had[at].kind.content() else { return false };
-        if self.open.as_ref().is_none_or(|(open, _)| *open != at) {
-            let path = &had[at].path;
+        let Some(&(Entry { path, kind, .. }, cell)) = index.get(&hash) else { return false };
+        let Some(content) = kind.content() else { return false };
+        if self.open.as_ref().is_none_or(|(open, _)| *open != path) {
             let opened = match (self.moved.get(path), trash) {
                 (Some(Moved::Trash(name)), Some(trash)) => {
                     files::open_beneath(&trash.fd, Path::new(name), OFlags::RDONLY).map(File::from)
@@ -90,7 +89,7 @@ impl ChunkFinder {
                 _ => files::open_regular(tree, path),
             };
             let Ok(opened) = opened else { return false };
-            self.open = Some((at, opened));
+            self.open = Some((path, opened));
         }
         let Some((_, file)) = &self.open else { return false };
         self.buffer.resize(CELL, 0);

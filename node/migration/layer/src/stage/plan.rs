@@ -4,36 +4,34 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 
 use crate::path::LayerPath;
-use crate::tree::{Content, Entry, Kind, Tree, merge};
+use crate::tree::{Content, Entry, Kind, Tree};
 
 /// What must be done to the names of a tree.
 #[derive(Default)]
-pub(super) struct Plan {
+pub struct Plan {
     pub gone: BTreeSet<LayerPath>,
     pub new: BTreeMap<LayerPath, Arc<Entry>>,
-    pub changed: Vec<Arc<Entry>>,
+    /// The entries that are changed in place.
+    pub changed: BTreeMap<LayerPath, Arc<Entry>>,
 }
 
 impl Plan {
-    pub fn from(had: &[Arc<Entry>], target: &Tree) -> Self {
+    pub fn from(had: &Tree, target: &Tree) -> Self {
         let mut plan = Self::default();
         let mut changed = Vec::new();
         // Content that is left, and content that is needed.
         let (mut left, mut needed) = (HashSet::new(), HashSet::new());
-        merge(had, &target.entries, |pair| match pair {
-            (Some(old), Some(new)) if Arc::ptr_eq(old, new) || old == new => {}
-            (old, new) => {
-                let is_same = old.and_then(|old| old.kind.content()) == new.and_then(|new| new.kind.content());
-                if !is_same {
-                    left.extend(old.and_then(|old| whole_file(old)));
-                    needed.extend(new.and_then(|new| whole_file(new)));
-                }
-                match (old, new) {
-                    (Some(old), Some(new)) if can_become(&old.kind, &new.kind) => changed.push((old, new)),
-                    _ => plan.replace(old, new),
-                }
+        for (old, new) in target.differences(had) {
+            let is_same = old.and_then(|old| old.kind.content()) == new.and_then(|new| new.kind.content());
+            if !is_same {
+                left.extend(old.and_then(|old| whole_file(old)));
+                needed.extend(new.and_then(|new| whole_file(new)));
             }
-        });
+            match (old, new) {
+                (Some(old), Some(new)) if can_become(&old.kind, &new.kind) => changed.push((old, new)),
+                _ => plan.replace(old, new),
+            }
+        }
         for (old, new) in changed {
             // A file that took another's place, or left its own to a new one, was renamed: no byte of it need be copied.
             let is_same = old.kind.content() == new.kind.content();
@@ -42,19 +40,22 @@ impl Plan {
             if was_renamed && !is_same {
                 plan.replace(Some(old), Some(new));
             } else {
-                plan.changed.push(new.clone());
+                plan.changed.insert(new.path.clone(), new.clone());
             }
         }
         // A link to what is recreated is recreated, too.
-        for entry in had {
-            if let Kind::Link(first) = &entry.kind
-                && plan.gone.contains(first)
-                && plan.gone.insert(entry.path.clone())
-            {
-                plan.new.extend(target.at(&entry.path).map(|new| (new.path.clone(), new.clone())));
+        let has_gone = !plan.gone.is_empty();
+        for (path, first) in has_gone.then(|| had.links()).into_iter().flatten() {
+            if plan.gone.contains(first) && plan.gone.insert(path.clone()) {
+                plan.new.extend(target.at(path).map(|new| (new.path.clone(), new.clone())));
             }
         }
         plan
+    }
+
+    /// What a file that is changed in place held before.
+    pub fn old_content<'a>(&self, had: &'a Tree, path: &LayerPath) -> Option<&'a Content> {
+        had.at(path).filter(|_| self.changed.contains_key(path))?.kind.content()
     }
 
     fn replace(&mut self, old: Option<&Arc<Entry>>, new: Option<&Arc<Entry>>) {

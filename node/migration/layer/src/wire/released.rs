@@ -1,11 +1,10 @@
 //! The frames of a layer transfer have the bytes that every release sends.
 
-use std::sync::Arc;
-
 use godwit_protocol::Hash;
 
 use super::{ChunkIndex, FromSource, FromTarget, GREETING, SourceFrame};
-use crate::{Attributes, Content, Device, Entry, Extent, Kind, LayerPath, Xattr};
+use crate::pages::Pages;
+use crate::{Attributes, Content, Device, Entry, Extent, Kind, LayerPath, Tree, Xattr};
 
 const PLACE: ChunkIndex = ChunkIndex { entry: 1, chunk: 2 };
 
@@ -33,13 +32,12 @@ fn entries() -> Vec<Entry> {
 }
 
 fn from_source() -> [SourceFrame; 5] {
-    let shared: Vec<_> = entries().into_iter().map(Arc::new).collect();
-    let root = crate::receiver::apply(&[], &[], &shared).expect("entries in order").root();
+    let root = Tree::from_iter(entries()).root();
     [
         SourceFrame::Says(FromSource::Round { on_yours: true }),
         SourceFrame::Says(FromSource::Changes { gone: vec![path("old/file")], new: entries() }),
         SourceFrame::Says(FromSource::End(root)),
-        SourceFrame::Chunk(PLACE, b"abc".to_vec()),
+        SourceFrame::Chunk(PLACE, Pages::ALL, b"abc".to_vec()),
         SourceFrame::Unreadable(PLACE),
     ]
 }
@@ -54,8 +52,8 @@ fn written() -> Vec<u8> {
     for frame in from_source() {
         let wrote = match frame {
             SourceFrame::Says(message) => message.write(&mut bytes),
-            SourceFrame::Chunk(place, data) => place.answer(&mut bytes, Some(&data)),
-            SourceFrame::Unreadable(place) => place.answer(&mut bytes, None),
+            SourceFrame::Chunk(place, pages, data) => place.answer(&mut bytes, pages, &data).map(drop),
+            SourceFrame::Unreadable(place) => place.refuse(&mut bytes),
         };
         wrote.expect("memory for a frame");
     }

@@ -1,5 +1,10 @@
 //! Test helpers: a complete listing of a layer for comparison, and in-process sessions between a source and a target.
 
+#![allow(dead_code)] // Each test program uses a part.
+
+pub mod mounts;
+pub mod ops;
+
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{Read, Write};
@@ -12,7 +17,6 @@ use godwit_layer::{Base, Form, Limits, Moment, Receiver, Scanner, Sender, Sent, 
 use rustix::fs::{SeekFrom, seek};
 
 /// Everything of a tree that must survive.
-#[allow(dead_code)]
 pub fn look(root: &Path) -> BTreeMap<PathBuf, String> {
     look_as(Form::Plain, root)
 }
@@ -78,13 +82,11 @@ fn data(path: &Path) -> Vec<(u64, u64)> {
 }
 
 /// What was read a tick ago counts.
-#[allow(dead_code)]
 pub fn limits() -> Limits {
     Limits { quiet: Duration::ZERO, ..Limits::default() }
 }
 
 /// Longer than a tick of the coarse clock.
-#[allow(dead_code)]
 pub fn tick() {
     std::thread::sleep(Duration::from_millis(12));
 }
@@ -120,7 +122,6 @@ pub fn follow(receiver: &mut Receiver, read: impl Read, write: impl Write) -> Se
 }
 
 /// Scans while tasks run and tells the target.
-#[allow(dead_code)]
 pub fn round(sender: &mut Sender<UnixStream, UnixStream>, scanner: &mut Scanner) -> Result<(Tree, Sent), SessionError> {
     let tree = scanner.scan(Moment::Running)?.tree;
     let sent = sender.round(scanner, &tree)?;
@@ -128,11 +129,10 @@ pub fn round(sender: &mut Sender<UnixStream, UnixStream>, scanner: &mut Scanner)
 }
 
 /// All tasks are stopped: the last changes arrive.
-#[allow(dead_code)]
 pub fn arrive(receiver: &mut Receiver, scanner: &mut Scanner, base: Option<&Base>) -> Result<Sent, SessionError> {
     let tree = scanner.scan(Moment::Stopped)?.tree;
     let mut bytes = Vec::new();
     let sent = changes(base, scanner, &tree, &mut bytes)?;
-    assert_eq!(receiver.apply(bytes.as_slice())?, tree.root());
+    receiver.apply(bytes.as_slice())?;
     Ok(sent)
 }

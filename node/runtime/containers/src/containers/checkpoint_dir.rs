@@ -180,7 +180,7 @@ pub(super) fn collect(trees: Vec<FinalSync>, log: Follower, dir: &Path) -> Resul
 }
 
 pub(super) fn collect_trees(trees: Vec<FinalSync>, dir: &Path) -> Result<(), ErrorKind> {
-    trees.into_iter().enumerate().try_for_each(|(index, mut tree)| tree.collect(&changes_of(dir, index)))
+    trees.into_iter().enumerate().try_for_each(|(index, tree)| tree.collect(&changes_of(dir, index)))
 }
 
 pub(super) fn write_exit_code(dir: &Path, code: i64) -> Result<(), ErrorKind> {

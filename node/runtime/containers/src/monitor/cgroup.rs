@@ -60,7 +60,7 @@ impl Cgroup {
             cpu_total: self.cpu_limit()?.map_or(host.cpu_total, |limit| limit.min(host.cpu_total)),
             cpu_time: self.cpu_time()?,
             memory_total: self.memory_limit()?.map_or(host.memory_total, |limit| limit.min(host.memory_total)),
-            memory_used: self.memory_used()?,
+            memory_used: self.memory_used()?.minus(self.active_cache()?),
         })
     }
 
@@ -80,7 +80,7 @@ impl Cgroup {
         }
     }
 
-    /// Without page cache.
+    /// The working set: without the page cache that was not used lately.
     pub(crate) fn memory_used(&self) -> Result<Bytes, Error> {
         let (dir, usage, cache) = match self {
             Self::V1 { memory, .. } => (memory, "memory.usage_in_bytes", "total_inactive_file"),
@@ -93,8 +93,9 @@ impl Cgroup {
         Ok(Bytes(usage.saturating_sub(entry(&stat, cache)?)))
     }
 
-    /// The page cache that [`Self::memory_used`] counts, and that the kernel drops before it kills.
-    pub(super) fn active_cache(&self) -> Result<Bytes, Error> {
+    /// The page cache that [`Self::memory_used`] counts, and that the kernel drops before it kills. A site's load leaves it out,
+    /// because any file that is read twice adds to it.
+    fn active_cache(&self) -> Result<Bytes, Error> {
         let (dir, cache) = match self {
             Self::V1 { memory, .. } => (memory, "total_active_file"),
             Self::V2(dir) => (dir, "active_file"),
@@ -171,7 +172,12 @@ mod tests {
     fn v1(limit: &str, quota: &str) -> tempfile::TempDir {
         dir(&[
             ("memory.usage_in_bytes", "1000000\n"),
-            ("memory.stat", &format!("cache 5\nhierarchical_memory_limit {limit}\ntotal_inactive_file 300000\n")),
+            (
+                "memory.stat",
+                &format!(
+                    "cache 5\nhierarchical_memory_limit {limit}\ntotal_inactive_file 100000\ntotal_active_file 200000\n"
+                ),
+            ),
             ("cpu.cfs_quota_us", quota),
             ("cpu.cfs_period_us", "100000\n"),
             ("cpuacct.usage", "1500000000\n"),
@@ -182,7 +188,7 @@ mod tests {
         dir(&[
             ("memory.current", "1000000\n"),
             ("memory.max", limit),
-            ("memory.stat", "anon 7\ninactive_file 300000\n"),
+            ("memory.stat", "anon 7\ninactive_file 100000\nactive_file 200000\n"),
             ("cpu.max", quota),
             ("cpu.stat", "usage_usec 1500000\nuser_usec 1\n"),
         ])

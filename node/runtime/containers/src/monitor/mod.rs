@@ -127,7 +127,7 @@ pub(crate) fn has_spare_memory() -> bool {
     let Ok(host) = host::read() else { return true };
     let free = |reading: Reading| reading.memory_total.minus(reading.memory_used);
     let confined = cgroup::Cgroup::of_namespace().ok().flatten();
-    let within = confined.and_then(|it| Some(free(it.read(&host).ok()?).plus(it.active_cache().ok()?)));
+    let within = confined.and_then(|it| it.read(&host).ok().map(free));
     within.into_iter().chain([free(host)]).all(|free| free >= SPARE_MEMORY)
 }
 

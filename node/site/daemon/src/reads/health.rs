@@ -173,6 +173,10 @@ impl Parts {
         problems.extend(exited.into_iter().chain(unprotected));
         problems.extend(snapshot.judge_ports(&self.context.runtime.booked_ports()));
         problems.extend(self.names.problem());
+        problems.extend(godwit_containers::missed_change().map(|path| Problem {
+            problem: format!("the kernel did not report a change of {}, so a copy may have lacked it", path.display()),
+            remedy: Some("this site now scans all files; report it with `uname -r`, and back up again".to_owned()),
+        }));
         problems.extend(self.context.runtime.firewall().problems().into_iter().map(|problem| Problem {
             problem: format!("a firewall rule or route of Godwit's is missing: {problem}"),
             remedy: Some("the site keeps trying to restore it; `godwit doctor` checks nft and iptables".to_owned()),

@@ -136,9 +136,9 @@ mod tests {
         /// The container stands: what is lacking arrives, and how much that was.
         fn arrive(&self, incoming: Option<Incoming>) -> Result<u64, ErrorKind> {
             let outgoing = std::mem::take(&mut *self.outgoing.lock());
-            let (mut still, _) = outgoing.stop(self.source(), self.log())?;
+            let (still, _) = outgoing.stop(self.source(), self.log())?;
             self.write("last", b"written when no round was left");
-            for (index, tree) in still.iter_mut().enumerate() {
+            for (index, tree) in still.into_iter().enumerate() {
                 tree.collect(&self.file(index))?;
             }
             apply(incoming, &self.target(), Path::new("/nowhere"), |index| self.file(index))?.wait()?;

@@ -28,6 +28,9 @@ const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// The last round while the container runs tells of a few hundred milliseconds.
 const LAST_ROUND: Duration = Duration::from_secs(10);
 
+/// By then a container runs at its target.
+const AFTER_FREEZE: Duration = Duration::from_secs(2);
+
 /// Whoever opens a stream says at once what it is about.
 const OPENING: Duration = Duration::from_secs(5);
 
@@ -230,14 +233,21 @@ impl FinalSync {
     ///
     /// # Errors
     /// [`ErrorKind::Layer`], [`ErrorKind::Session`].
-    pub fn collect(&mut self, into: &Path) -> Result<(), ErrorKind> {
+    pub fn collect(mut self, into: &Path) -> Result<(), ErrorKind> {
         let began = Instant::now();
         let scanned = self.scanner.scan(Moment::Stopped)?;
         let scan_us = micros(began);
         let file = File::create(into).map_err(ErrorKind::io("create", into))?;
         let sent = changes(self.base.as_ref(), &self.scanner, &scanned.tree, BufWriter::with_capacity(1 << 20, file))?;
-        let (path, read) = (self.path.display(), scanned.bytes_read);
-        tracing::info!(%path, scan_us, all_us = micros(began), read, sent.changes, sent.bytes, "files.collected");
+        let (path, read, names) = (self.path.display(), scanned.bytes_read, scanned.names_read);
+        tracing::info!(%path, scan_us, all_us = micros(began), read, names, sent.changes, sent.bytes, "files.collected");
+        if self.scanner.is_tracked() {
+            // Freeing a large tree takes as long as the rest of the freeze.
+            thread::spawn(move || {
+                thread::sleep(AFTER_FREEZE);
+                drop((self, scanned));
+            });
+        }
         Ok(())
     }
 }

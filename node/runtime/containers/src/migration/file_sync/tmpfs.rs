@@ -77,12 +77,12 @@ pub(super) fn scanner(mount: &SyncedTmpfs) -> Result<Scanner, ErrorKind> {
 }
 
 /// Writes the last changes of a frozen container's mounts into its checkpoint.
-pub fn collect(mut mounts: Vec<FinalSync>, dir: &Path) -> Result<(), ErrorKind> {
+pub fn collect(mounts: Vec<FinalSync>, dir: &Path) -> Result<(), ErrorKind> {
     if mounts.is_empty() {
         return Ok(());
     }
-    mounts.iter_mut().enumerate().try_for_each(|(index, mount)| mount.collect(&changes_of(dir, index)))?;
-    write_json(&dir.join(LIST), &mounts.iter().map(FinalSync::path).collect::<Vec<_>>())
+    write_json(&dir.join(LIST), &mounts.iter().map(FinalSync::path).collect::<Vec<_>>())?;
+    mounts.into_iter().enumerate().try_for_each(|(index, mount)| mount.collect(&changes_of(dir, index)))
 }
 
 /// The mounts of one start at the target. They end with its runtime, and outlive the site's process.
