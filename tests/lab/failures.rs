@@ -5,6 +5,7 @@ use godwit_tests::Mesh;
 use godwit_tests::events::Moment;
 use godwit_tests::genesis::Settings;
 use godwit_tests::mesh::Load;
+use godwit_tests::upgrade::refusal;
 use godwit_tests::wait::LONG;
 
 #[test]
@@ -54,7 +55,7 @@ pub fn a_container_that_criu_refuses_stays_where_it_is_and_runs(mesh: &Mesh) -> 
 }
 
 #[test]
-fn a_target_whose_disk_is_full_passes_the_container_on() -> Result<()> {
+fn a_late_target_is_asked_again_and_one_whose_disk_is_full_passes_the_container_on() -> Result<()> {
     let mesh = Mesh::in_lab(4, &[], &Settings::usual())?;
     let (source, full, gateway) = (mesh.node(1), mesh.node(2), mesh.node(4));
     let (_, workload) = mesh.deploy(source, gateway, &Load::new("heavy", 64))?;
@@ -64,6 +65,18 @@ fn a_target_whose_disk_is_full_passes_the_container_on() -> Result<()> {
     // Where the frozen state arrives there is room for a part of it.
     full.site()
         .shell("mkdir -p /run/godwit/handoffs && mount -t tmpfs -o size=48k,mode=700 full /run/godwit/handoffs")?;
+    full.signal("STOP")?;
+    let refused = std::thread::scope(|scope| {
+        let command = scope.spawn(|| refusal(source, &["migrate", "heavy", "--to", "s2"]));
+        let missed = mesh.until("the first bidding has ended without s2", LONG, |_| {
+            source.offers()?.into_iter().find(|offer| offer.state == "ended").context("not yet")
+        });
+        full.signal("CONT").and(missed)?;
+        command.join().expect("it does not panic")
+    })?;
+    ensure!(refused.contains("free disk space") && !refused.contains("--restart"), "{refused}\n{}", mesh.explain());
+    ensure!(source.offers()?.len() == 2, "{:?}", source.offers()?);
+
     let offer = mesh.migrate(source, "heavy", Some("s2")).context("prefer the full site")?;
     ensure!(offer.state == "done" && offer.winner_name.as_deref() != Some("s2"), "{offer:?}\n{}", mesh.explain());
     workload.check(&before)?;

@@ -1,8 +1,11 @@
 //! Moves over a slow link that loses packets: what a bid knows of it, what is sent, and what a cut costs.
 
+use std::process::Stdio;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use godwit_tests::artifacts::output;
 use godwit_tests::genesis::Settings;
 use godwit_tests::lab::LOSSY_LINK;
 use godwit_tests::mesh::Load;
@@ -103,14 +106,53 @@ fn a_frozen_container_moves_under_either_sites_limit_and_shows_its_progress() ->
     let mesh = Mesh::joined_in_lab(&[], &[hasty.clone(), hasty.with("transfer_mbit", 4)])?;
     let (s1, s2) = (mesh.node(1), mesh.node(2));
     mesh.deploy(s1, s1, &Load::new("slow", 10).with("--mode", "stop-and-copy"))?;
-    for (source, target) in [(s1, s2), (s2, s1)] {
-        let offer = mesh.offer(source, "slow", Some(&target.name))?;
-        await_progress(&mesh, source, "slow", 5 << 20)?;
+    for (source, target, arguments) in [(s1, s2, &["migrate", "slow"][..]), (s2, s1, &["drain"])] {
+        let mut command = source.godwit()?;
+        command.args(["--api", &source.socket()]).args(arguments).stdout(Stdio::piped()).stderr(Stdio::piped());
+        let command = command.spawn()?;
+        await_progress(&mesh, source, "slow", 3 << 20)?;
+        let offer = source.offers()?.remove(0);
+        let (json, text): (Value, _) =
+            (source.ask(&["timeline", &offer.offer])?, source.show(&["timeline", &offer.offer])?);
+        let rate = json["transfer"]["bytes_per_s"].as_u64().unwrap_or(0);
+        ensure!((100_000..1_000_000).contains(&rate) && json["transfer"]["left_ms"].is_u64(), "{json}");
+        let ended = command.wait_with_output()?;
+        let remarks = String::from_utf8(ended.stderr)?;
+        eprintln!("{text}{remarks}");
+        let shows_progress = |text: &str| text.lines().any(|line| line.contains("sent ") && line.ends_with("s left"));
+        ensure!(ended.status.success() && shows_progress(&text) && shows_progress(&remarks), "{text}{remarks}");
         ensure_moved(&mesh, target, &offer)?;
         let timeline = source.show(&["timeline", &offer.offer])?;
         ensure!(timeline.contains("at a guessed 4.0 Mbit/s"), "{timeline}");
         mesh.one_copy("slow")?;
     }
+    Ok(())
+}
+
+#[test]
+fn check_counts_a_writers_data_and_migrate_says_that_it_is_slowed_down() -> Result<()> {
+    let mesh = Mesh::in_lab(2, &["--rate", "200mbit"], &Settings::default())?;
+    let (s1, s2) = (mesh.node(1), mesh.node(2));
+    let (_, workload) =
+        mesh.deploy(s1, s2, &Load { dirty_mb_s: 100, cpu_m: 800, layer_mb: 2, ..Load::new("writer", 48) })?;
+    let (_probes, is_counted) = ([workload.probe()?, workload.probe()?, workload.probe()?], AtomicBool::new(false));
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            (1..).take_while(|_| !is_counted.load(Ordering::Relaxed)).try_for_each(|n| workload.acknowledge(n))
+        });
+        let counted = mesh.until("check counts files, writes and connections", LONG, |_| {
+            let check: Value = s1.ask(&["check", "writer"])?;
+            let least = [("files", 2), ("file_bytes", 2 << 20), ("changed_bytes_per_s", 4096), ("connections", 3)];
+            ensure!(least.iter().all(|(name, least)| check["data"][name].as_u64() >= Some(*least)), "{check}");
+            s1.show(&["check", "writer"])
+        });
+        is_counted.store(true, Ordering::Relaxed);
+        counted.map(|text| eprintln!("{text}"))
+    })?;
+    let ended = output(s1.godwit()?.args(["--api", &s1.socket(), "migrate", "writer"]))?;
+    let remarks = String::from_utf8(ended.stderr)?;
+    eprintln!("{remarks}");
+    ensure!(ended.status.success() && remarks.contains("writer is slowed down to"), "{remarks}\n{}", mesh.explain());
     Ok(())
 }
 

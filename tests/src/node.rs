@@ -258,6 +258,14 @@ impl Node {
         Ok(())
     }
 
+    /// Sends a signal, such as `STOP`, to the daemon of a site in the lab.
+    ///
+    /// # Errors
+    /// When it does not run.
+    pub fn signal(&self, name: &str) -> Result<()> {
+        self.site().shell(&format!("kill -{name} $(cat {})", self.path(PID))).map(drop)
+    }
+
     /// Cuts the power of the site's machine.
     ///
     /// # Errors
@@ -292,7 +300,7 @@ impl Node {
     pub fn stop(&self) -> Result<()> {
         let mut child = self.process().take().with_context(|| format!("{} does not run", self.name))?;
         match &self.place {
-            Place::Lab(site) => drop(site.shell(&format!("kill -TERM $(cat {})", self.path(PID)))?),
+            Place::Lab(_) => self.signal("TERM")?,
             Place::Here(_) => {
                 kill(Pid::from_raw(i32::try_from(child.id()).context("pid")?), Signal::SIGTERM).context("SIGTERM")?;
             }

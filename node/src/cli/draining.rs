@@ -248,7 +248,7 @@ impl DrainProgress {
     /// Prints `text` and `hint`, unless `text` was printed before.
     fn remark(&mut self, text: &str, hint: &str) {
         if self.printed.insert(text.to_owned()) {
-            self.bar.suspend(|| self.out.remark(&format!("{text}{hint}").replace(char::is_control, " ")));
+            self.out.remark(&format!("{text}{hint}").replace(char::is_control, " "));
         }
     }
 }

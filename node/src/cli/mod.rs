@@ -39,6 +39,7 @@ mod proposals;
 mod settings;
 mod several;
 mod subjects;
+mod transfers;
 
 use std::process::ExitCode;
 use std::time::Duration;

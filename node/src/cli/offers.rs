@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use godwit_api::text_causes::{is_port_taken, is_register_misfit};
+use godwit_api::text_causes::{is_disk_full, is_port_taken, is_register_misfit};
 use godwit_api::view::{OfferState, OfferView};
 use godwit_project::terminal::output::table::{or_dash, short, table, time_of_day};
 use godwit_protocol::record::bid::Reason;
@@ -29,7 +29,7 @@ const FORCE_REMEDY: &str = "`godwit migrate --force` tries an older kernel, whic
 /// The remedies for a failed offer, derived from its declines.
 pub fn remedies(offer: &OfferView) -> Option<String> {
     if offer.bids.is_empty() && offer.declines.is_empty() {
-        return Some("no other site answered: `godwit sites` shows which are up".to_owned());
+        return Some("no answer came in time: `godwit sites` shows which sites are up, and their load".to_owned());
     }
     if let Some(target) = &offer.winner_name
         && offer.ended.as_deref().is_some_and(is_port_taken)
@@ -37,6 +37,12 @@ pub fn remedies(offer: &OfferView) -> Option<String> {
         return Some(format!(
             "free that port at {target}, where `ss -tulpn` names its program, or choose another site"
         ));
+    }
+    // A restart would need the room too.
+    if let Some(target) = &offer.winner_name
+        && offer.ended.as_deref().is_some_and(is_disk_full)
+    {
+        return Some(format!("free disk space, whose use `godwit df` shows at {target} and {}", offer.source_name));
     }
     let mut all: BTreeSet<&str> = offer.declines.iter().filter_map(|decline| remedy(&decline.reason)).collect();
     let is_older = offer.declines.iter().any(|decline| decline.reason == Reason::Kernel);

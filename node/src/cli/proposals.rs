@@ -107,7 +107,7 @@ pub async fn settled(
         let all: Vec<ProposalView> = api.get(&["v1", "proposals"], &[]).await?;
         proposal = all.into_iter().find(|other| other.proposal == proposal.proposal).unwrap_or(proposal);
         if explain_at.take_if(|at| *at < Instant::now() && Instant::now() < deadline).is_some() {
-            bar.suspend(|| out.remark(state_text(&proposal).trim_end()));
+            out.remark(state_text(&proposal).trim_end());
         }
     }
     bar.finish_and_clear();

@@ -373,7 +373,27 @@ fn what_would_let_a_container_go_is_told_unless_it_went_later() {
     ];
     let told = offers::stayed(&offers);
     assert!(told[0].starts_with("cam, db stayed: ") && told[0].contains("`--cpu-reservation`"), "{told:?}");
-    assert!(told[1].starts_with("web stayed: no other site answered") && told.len() == 2, "{told:?}");
+    assert!(told[1].starts_with("web stayed: no answer came in time") && told.len() == 2, "{told:?}");
+}
+
+#[test]
+fn a_restart_is_no_remedy_for_a_full_disk() {
+    let remedy = |cause: &str| {
+        let mut offer = fake::offers().remove(0);
+        offer.declines.clear();
+        (offer.carries_memory, offer.ended) = (true, Some(format!("all bidders gave up, the last one: {cause}")));
+        offers::remedies(&offer).unwrap()
+    };
+    assert!(remedy("the restore has failed").contains("--restart"));
+    for cause in [
+        "the site's disk is full".to_owned(),
+        "the disk is full except for its reserve of 1 bytes".to_owned(),
+        "the files' data exceeds the 1 bytes available".to_owned(),
+        godwit_containers::ErrorKind::DiskFull { path: "/data".into(), needed: 2, free: 1 }.to_string(),
+        std::io::Error::from_raw_os_error(28).to_string(),
+    ] {
+        assert!(remedy(&cause).starts_with("free disk space"), "{cause}");
+    }
 }
 
 #[tokio::test]

@@ -19,6 +19,9 @@ pub const MIN_NAMED: usize = 3;
 /// The default time for bidding, ended early when all named sites have answered.
 pub const DEFAULT_WINDOW: Millis = Millis(1000);
 
+/// The least time for bidding on an operator's offer or a drain's, if the container's previous offer got no bid.
+pub const SECOND_WINDOW: Millis = Millis(8000);
+
 /// The longest time for bidding that is accepted.
 pub const MAX_WINDOW: Millis = Millis(60_000);
 

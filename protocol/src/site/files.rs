@@ -29,9 +29,7 @@ impl Site {
 
     /// The size of the files that would move with a local container's group, with its checkpoint if it sleeps.
     pub(super) fn file_bytes(&self, leader: &ContainerId) -> Bytes {
-        self.group_members(leader)
-            .filter_map(|id| self.placement.files.get(&id).copied())
-            .fold(self.memory_to_wake(leader), Bytes::plus)
+        self.data_footprint(leader).files.size.plus(self.memory_to_wake(leader))
     }
 
     /// Whether a member of a group allows a restart, and so does each that runs.

@@ -4,7 +4,7 @@ use alloc::vec;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 
-use super::footprint::FileBytes;
+use super::footprint::{DataFootprint, FileBytes};
 use super::links::ImageBytes;
 use super::predict::Forecast;
 use super::requested::Destination;
@@ -21,7 +21,7 @@ use crate::policy::{Departure, mobility, overload};
 use crate::record::Message;
 use crate::record::bid::{Bid, Decline, Reason};
 use crate::record::membership::Role;
-use crate::record::offer::{MAX_NAMED, MIN_NAMED, Offer, OfferReason};
+use crate::record::offer::{MAX_NAMED, MIN_NAMED, Offer, OfferReason, SECOND_WINDOW};
 use crate::report::Report;
 use crate::signed::Verified;
 use crate::units::{Bytes, MilliCpu, Millis, Time};
@@ -335,6 +335,9 @@ impl Site {
     /// Appends an offer, and notes that it awaits its commit.
     pub(super) fn submit(&mut self, now: Time, mut offer: Offer, attributes: &Attributes) -> Effect {
         let next = self.withhold_signals(now, &mut offer);
+        if self.waits_for_late_bids(&offer) {
+            offer.window = offer.window.max(SECOND_WINDOW);
+        }
         self.known(offer.container, |known| known.asked = Some(now));
         self.following.entry(offer.container).or_default().asked_ahead = offer.approached().is_some();
         let facts = self.downtime_facts(now, &offer.container);
@@ -352,6 +355,8 @@ impl Site {
             .entry(offer.container)
             .and_modify(|stay| (stay.is_restart_requested, stay.is_returning) = (false, false));
         let attributes = attributes.clone().merged(&facts.iter().fold(Attributes::default(), Attributes::with));
+        let data = Some(self.data_footprint(&offer.container)).filter(|data| *data != DataFootprint::default());
+        let attributes = attributes.merged(&data.iter().fold(Attributes::default(), Attributes::with));
         let image = self.pace.images.get(&offer.needs.image).map(|size| ImageBytes(*size));
         let attributes = attributes.merged(&image.iter().fold(Attributes::default(), Attributes::with));
         // A draft counts only whole GPUs.
@@ -360,6 +365,13 @@ impl Site {
         let offer = self.tag(Message::Offer(Offer { gpu, ..offer }), &essential);
         let further = offer.attributes().clone().merged(&attributes);
         Effect::Append(self.tag(offer, &further))
+    }
+
+    /// Whether an offer gives a busy site more time than the last one did. That costs time only while a named site is silent.
+    fn waits_for_late_bids(&self, offer: &Offer) -> bool {
+        let tried = self.containers.get(&offer.container).and_then(|known| known.tried);
+        let has_time = offer.why.is_requested() && self.deadline.is_none();
+        has_time && !offer.named.is_empty() && tried.is_some_and(|tried| tried.no_bids)
     }
 
     /// The sites that an offer names under `classic`: those that gossip shows able, padded with others up to `least`;

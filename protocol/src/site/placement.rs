@@ -4,7 +4,7 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use super::departures::Stay;
-use super::footprint::Footprint;
+use super::footprint::{FileFootprint, Footprint};
 use super::power::PowerState;
 use super::round_trips::Samples;
 use super::{Known, Prospect, Site};
@@ -85,14 +85,16 @@ pub enum Observation {
     Barred(BTreeMap<ContainerId, Text<200>>),
     /// The site's devices, and the containers that have them.
     Devices(HostDevices),
-    /// The size of the writable layer and the volumes that would move with a local container.
-    Files(ContainerId, Bytes),
+    /// The writable layer and the volumes that would move with a local container.
+    Files(ContainerId, FileFootprint),
     /// The epoch at which a local container sleeps, and the memory in its checkpoint; none if it is awake.
     Asleep(ContainerId, Option<(Epoch, Bytes)>),
     /// The records of needs of the local containers whose processes sleep, or have started on another machine.
     Needs(BTreeMap<ContainerId, ProcessNeeds>),
     /// The kinds of socket that a local container has.
     Sockets(ContainerId, SocketKinds),
+    /// The number of a local container's established TCP connections.
+    Connections(ContainerId, u32),
 }
 
 #[derive(Clone, Debug)]
@@ -109,7 +111,7 @@ pub(super) struct PlacementState {
     /// A gauge for each device.
     pub(super) gpu_gauges: Vec<Gauge>,
     /// The last [`Observation::Files`] of each local container.
-    pub(super) files: BTreeMap<ContainerId, Bytes>,
+    pub(super) files: BTreeMap<ContainerId, FileFootprint>,
     pub(super) light_since: Option<Time>,
     pub(super) stays: BTreeMap<ContainerId, Stay>,
     /// No batch of offers is made before this time.
@@ -210,7 +212,8 @@ impl Site {
             Observation::Barred(barred) => self.placement.barred = barred,
             Observation::Gpu(gpu) => self.placement.gpu = gpu,
             Observation::Devices(devices) => self.placement.devices = Some(devices),
-            Observation::Files(container, size) => drop(self.placement.files.insert(container, size)),
+            Observation::Files(container, files) => drop(self.placement.files.insert(container, files)),
+            Observation::Connections(container, count) => self.note_local(container, |facts| facts.connections = count),
             Observation::Warm(copies) => self.placement.warm = copies,
             Observation::Outlooks(outlooks) => self.placement.outlooks = outlooks,
             Observation::Footprint(container, footprint) => {

@@ -1,14 +1,14 @@
 //! Predicts the downtime and duration of a migration for a bid.
 //!
 //! The downtime is the container's [own cost](super::footprint), times the slowness of both sites, plus the delays of the network
-//! and the transfer of memory that its mode leaves to the freeze. To judge a prediction, compare the bid in the ledger with the
+//! and the transfer of the memory and files left to the freeze. To judge a prediction, compare the bid in the ledger with the
 //! measured spans of its `Done`.
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 
 use super::Site;
-use super::footprint::{DowntimeFacts, FileBytes, Footprint, LocalFacts, UNIT, factor};
+use super::footprint::{DataFootprint, DowntimeFacts, FileBytes, Footprint, LocalFacts, UNIT, factor};
 use super::links::{ImageBytes, Link, LinkRate, TransferLimit};
 use crate::Event;
 use crate::container::{Mode, Profile};
@@ -95,6 +95,7 @@ pub(super) struct Pace {
 #[derive(Clone, Debug)]
 pub(super) struct Basis {
     facts: DowntimeFacts,
+    data: DataFootprint,
     files: FileBytes,
     /// The size of the image, if this site lacks it.
     image: Bytes,
@@ -164,11 +165,11 @@ impl Pace {
             let work_us = spans.standstill().0.saturating_sub(transfer).saturating_mul(1_000).saturating_sub(waited);
             // A transfer's time is known too roughly to be taken off.
             if transfer == 0 {
-                let cost_us = basis.map_or(STANDSTILL_MS * 1_000, |basis| basis.facts.cost_us());
+                let cost_us = basis.map_or(STANDSTILL_MS * 1_000, |basis| basis.facts.cost_us(basis.data));
                 self.slowness.push(now, factor(work_us, cost_us).into());
             }
-            if let Some(Basis { facts, .. }) = basis {
-                let moves = facts.moves_with(work_us.saturating_mul(UNIT) / self.joint_slowness(now, basis));
+            if let Some(Basis { facts, data, .. }) = basis {
+                let moves = facts.moves_with(*data, work_us.saturating_mul(UNIT) / self.joint_slowness(now, basis));
                 self.local.entry(offer.container).or_default().moves = moves;
             }
         }
@@ -190,7 +191,7 @@ impl Pace {
 
     /// The time for dump, restore and checks.
     fn work_us(&self, now: Time, basis: Option<&Basis>) -> u64 {
-        let cost = basis.map_or(STANDSTILL_MS * 1_000, |basis| basis.facts.cost_us());
+        let cost = basis.map_or(STANDSTILL_MS * 1_000, |basis| basis.facts.cost_us(basis.data));
         cost.saturating_mul(self.joint_slowness(now, basis)) / UNIT
     }
 
@@ -199,12 +200,12 @@ impl Pace {
         measured.map(|rate| rate.0 / 1_000).or_else(|| self.rates.median(now)).unwrap_or(LINK_PER_MS).max(1)
     }
 
-    /// The time for which a mode keeps a container frozen while its memory is sent and put in place.
+    /// The time for which a mode keeps a container frozen while its memory and its last writes are sent and put in place.
     fn transfer_ms(&self, now: Time, mode: Mode, Bytes(memory): Bytes, basis: Option<&Basis>) -> u64 {
         let written = |rate: Bytes| (rate.0.saturating_mul(LAST_ROUND_MS) / 1_000).min(memory);
         let dirty = basis.and_then(|basis| basis.facts.dirty_rate).map_or(memory / CHANGED, written);
         let link = self.link(now, basis.and_then(|basis| basis.link));
-        match mode {
+        let memory_ms = match mode {
             Mode::Restart | Mode::PostCopy | Mode::Hybrid => 0,
             Mode::StopAndCopy => memory / link,
             // Without a known rate, the container's earlier moves tell what its last pages cost.
@@ -212,7 +213,8 @@ impl Pace {
                 basis.facts.dirty_rate.map_or(0, |_| (dirty / link).min(CONVERGED_MS))
             }
             Mode::PreCopy => (memory / PLACED_PER_MS).saturating_add(dirty / link),
-        }
+        };
+        memory_ms.saturating_add(basis.map_or(0, |basis| basis.data.files.last_writes().0 / link))
     }
 
     /// Predicts a migration in this mode that transfers `size` bytes, of which at most `memory` are memory.
@@ -240,7 +242,7 @@ impl Pace {
     /// As [`Pace::forecast`], plus the [`page_scan`] time of the source's kernel, as far as measured downtimes do not include it.
     pub(super) fn forecast_offer(&self, now: Time, mode: Mode, offer: &Offer, basis: Option<&Basis>) -> Forecast {
         let usual = self.forecast(now, mode, offer.size, memory_of(offer, basis), basis);
-        let unmeasured = basis.map_or(STANDSTILL_MS * 1_000, |basis| basis.facts.footprint.cost_us());
+        let unmeasured = basis.map_or(STANDSTILL_MS * 1_000, |basis| basis.facts.counted_us(basis.data));
         let measured = self.work_us(now, basis).saturating_sub(unmeasured) / 1_000;
         let kernel = basis.and_then(|basis| basis.source_kernel).unwrap_or(offer.needs.kernel);
         let scan = page_scan(mode, kernel, memory_of(offer, basis));
@@ -271,7 +273,8 @@ impl Site {
     #[must_use]
     pub fn predict_downtime(&self, now: Time, container: &ContainerId, memory: Bytes) -> Millis {
         let (leader, me) = (self.leader(container), self.config.me);
-        let basis = self.downtime_facts(now, &leader).map(|facts| self.basis(facts, &me, &leader));
+        let data = self.data_footprint(&leader);
+        let basis = self.downtime_facts(now, &leader).map(|facts| self.basis(facts, data, &me, &leader));
         let (way, mode) = (self.way_of(&leader).ok().flatten(), self.profile(&leader).map(|profile| profile.mode));
         let mode = if way == Some(MoveWay::Restart) { Mode::Restart } else { mode.unwrap_or_default() };
         let devices = self.device_transfer(now, &me, way, self.offered_devices(&leader));
@@ -333,12 +336,12 @@ impl Site {
         let attributes = self.offer_attributes(&open.id);
         let lacked = attributes.get().filter(|_| !self.pace.images.contains_key(&open.body.needs.image));
         let (ImageBytes(image), files) = (lacked.unwrap_or_default(), attributes.get().unwrap_or_default());
-        let facts = attributes.get()?;
+        let (facts, data) = (attributes.get()?, attributes.get().unwrap_or_default());
         let is_early = self.hands_over_early && attributes.has::<Early>();
-        Some(Basis { files, image, is_early, ..self.basis(facts, &open.source, &open.body.container) })
+        Some(Basis { files, image, is_early, ..self.basis(facts, data, &open.source, &open.body.container) })
     }
 
-    fn basis(&self, facts: DowntimeFacts, source: &SiteId, container: &ContainerId) -> Basis {
+    fn basis(&self, facts: DowntimeFacts, data: DataFootprint, source: &SiteId, container: &ContainerId) -> Basis {
         let round_trip = |site| u64::from(self.estimated_round_trip(&self.config.me, site));
         let validators = self.members.iter().filter(|(_, role)| **role == Role::Validator);
         let mut round_trips: Vec<u64> = validators.map(|(site, _)| round_trip(site)).collect();
@@ -349,7 +352,7 @@ impl Site {
         let source_kernel = self.peers.get(source).map(|peer| peer.capacity.platform.kernel);
         let (is_early, source_us) =
             (self.hands_over_early && !self.versions.protected.contains(container), round_trip(source));
-        Basis { facts, files, image, link, places_late, is_early, source_kernel, source_us, quorum_us }
+        Basis { facts, data, files, image, link, places_late, is_early, source_kernel, source_us, quorum_us }
     }
 
     /// The attribute for the offer of a local container. None until a footprint of its group is measured.
@@ -359,6 +362,15 @@ impl Site {
         let LocalFacts { dirty_rate, moves, .. } = self.pace.local.get(leader).cloned().unwrap_or_default();
         let slowness = self.pace.slowness.median(now).and_then(|slowness| slowness.try_into().ok());
         Some(DowntimeFacts { footprint, dirty_rate, moves, slowness })
+    }
+
+    /// The files and connections of a local container's group, as they were last measured.
+    #[must_use]
+    pub fn data_footprint(&self, container: &ContainerId) -> DataFootprint {
+        self.group_members(&self.leader(container)).fold(DataFootprint::default(), |sum, member| DataFootprint {
+            files: sum.files.plus(self.placement.files.get(&member).copied().unwrap_or_default()),
+            connections: sum.connections.saturating_add(self.pace.local.get(&member).map_or(0, |its| its.connections)),
+        })
     }
 
     pub(super) fn sockets_of(&self, container: &ContainerId) -> SocketKinds {

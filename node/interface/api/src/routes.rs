@@ -456,8 +456,8 @@ async fn migrate(
         Some(site) => Operation::MigrateTo { site, force },
         None => Operation::Migrate { prefer, force },
     };
-    // A restart wakes a sleeper first, as a stop does.
-    let wait = if restart { STOP_WAIT } else { ANSWER_WAIT };
+    // A restart wakes a sleeper first, as a stop does. A site that is late for the bidding gets a second offer.
+    let wait = if restart { STOP_WAIT } else { 2 * ANSWER_WAIT };
     let offer = api.site.command(wait, Target::Container(container), operation).await?;
     Ok((StatusCode::ACCEPTED, Json(Offered { offer })))
 }

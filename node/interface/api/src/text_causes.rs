@@ -58,6 +58,17 @@ pub fn is_port_taken(ended: &str) -> bool {
     ended.contains("is already used on this site")
 }
 
+/// The words by which a failed move's reason names a full disk.
+pub const DISK_FULL: &str = "the disk is full";
+
+/// Whether a move has failed, for this reason, because a disk has no room for the container.
+#[must_use]
+pub fn is_disk_full(reason: &str) -> bool {
+    let causes = ["disk is full", "no space left", "quota exceeded", "bytes are needed on", "data exceeds the"];
+    let reason = reason.to_lowercase();
+    causes.iter().any(|cause| reason.contains(cause))
+}
+
 /// Whether a site has declined an offer because its processor has other registers than the container's programs expect.
 #[must_use]
 pub fn is_register_misfit(reason: &Reason) -> bool {

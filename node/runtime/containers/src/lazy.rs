@@ -15,9 +15,9 @@ use godwit_oci::fence::Deadline;
 use godwit_protocol::capacity::Platform;
 use godwit_protocol::container::Mode;
 use godwit_protocol::device::HostDevices;
-use godwit_protocol::machine::{ProcessNeeds, SocketKinds};
-use godwit_protocol::site::Footprint;
-use godwit_protocol::{Address, Bytes, ContainerId, Hash, ImageId, Millis, Time};
+use godwit_protocol::machine::ProcessNeeds;
+use godwit_protocol::site::{FileFootprint, Observation};
+use godwit_protocol::{Address, ContainerId, Hash, ImageId, MilliCpu, Millis, Time};
 use tokio::sync::{Mutex, Notify};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
@@ -235,8 +235,7 @@ impl LifecycleOps for LazyRuntime {
         details(container: ContainerId) -> ContainerDetails;
         socket_for(container: ContainerId, server: SocketAddr, is_tcp: bool) -> OwnedFd;
         movability(container: ContainerId, with_inventory: bool) -> Movability;
-        footprint(container: ContainerId) -> Footprint;
-        census(container: ContainerId) -> (Footprint, SocketKinds);
+        census(container: ContainerId) -> Vec<Observation>;
         kept_volumes(scope: Hash) -> Vec<String>;
         remove_volume(scope: Hash, name: String) -> ();
     }
@@ -269,6 +268,7 @@ impl MigrationOps for LazyRuntime {
         files(container: ContainerId) -> UnixStream;
         send_precopy(container: ContainerId, mode: Mode) -> UnixStream;
         memory_progress(container: ContainerId) -> Option<(u64, u64)>;
+        cpu_throttle(container: ContainerId) -> Option<MilliCpu>;
         begin_precopy(container: ContainerId, dir: PathBuf, source: PathBuf) -> ();
         receive_precopy(container: ContainerId, source: PathBuf) -> ();
         converge(container: ContainerId) -> Option<Millis>;
@@ -324,7 +324,7 @@ impl DiskOps for LazyRuntime {
 impl DeviceOps for LazyRuntime {
     delegate! {
         host_devices() -> HostDevices;
-        file_bytes(container: ContainerId) -> Bytes;
+        file_footprint(container: ContainerId) -> FileFootprint;
     }
 }
 

@@ -14,9 +14,9 @@ use futures::future::BoxFuture;
 use godwit_dataplane::NextHop;
 use godwit_oci::fence::Deadline;
 use godwit_protocol::container::Mode;
-use godwit_protocol::machine::{ProcessNeeds, SocketKinds};
-use godwit_protocol::site::Footprint;
-use godwit_protocol::{Address, ContainerId, Hash, ImageId, Millis, Time};
+use godwit_protocol::machine::ProcessNeeds;
+use godwit_protocol::site::Observation;
+use godwit_protocol::{Address, ContainerId, Hash, ImageId, MilliCpu, Millis, Time};
 
 use super::exec::{ExecSession, ExecSpec};
 use super::migration::saved::{Saved, Saver, Unpacked};
@@ -100,14 +100,9 @@ pub trait LifecycleOps: StateOps {
     /// Whether a running container can move now, and optionally its kernel state.
     fn movability(&self, container: ContainerId, with_inventory: bool) -> Answer<'_, Movability>;
 
-    /// Counts the kernel objects of a running container.
-    fn footprint(&self, _container: ContainerId) -> Answer<'_, Footprint> {
-        Box::pin(async { Ok(Footprint::default()) })
-    }
-
-    /// As [`Self::footprint`], with the kinds of its sockets.
-    fn census(&self, container: ContainerId) -> Answer<'_, (Footprint, SocketKinds)> {
-        Box::pin(async move { Ok((self.footprint(container).await?, SocketKinds::default())) })
+    /// Counts the kernel objects and the connections of a running container, and finds the kinds of its sockets.
+    fn census(&self, _container: ContainerId) -> Answer<'_, Vec<Observation>> {
+        Box::pin(std::future::ready(Ok(Vec::new())))
     }
 
     /// The names of the volumes that removed containers have left in a scope.
@@ -198,6 +193,11 @@ pub trait MigrationOps: StateOps + ImageOps {
 
     /// The bytes of a container's memory that its pre-copy from this site, or its post-copy to this site, has moved and has left.
     fn memory_progress(&self, _container: ContainerId) -> Answer<'_, Option<(u64, u64)>> {
+        Box::pin(std::future::ready(Ok(None)))
+    }
+
+    /// Source: the CPU limit with which [`Self::converge`] slows a container down now.
+    fn cpu_throttle(&self, _container: ContainerId) -> Answer<'_, Option<MilliCpu>> {
         Box::pin(std::future::ready(Ok(None)))
     }
 

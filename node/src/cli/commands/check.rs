@@ -1,11 +1,12 @@
 //! `godwit check` and `inspect`: whether a container can move now, and how it is run.
 
 use clap::Args;
-use godwit_api::view::{CheckView, SpecView};
+use godwit_api::view::{CheckView, DataView, SpecView};
 use godwit_project::client::ApiClient;
 use godwit_project::terminal::error::CliError;
 use godwit_project::terminal::output::Out;
 use godwit_project::terminal::output::table::{bytes, span};
+use godwit_protocol::Bytes;
 
 use crate::cli::offers::RESTART_REMEDY;
 use crate::cli::passages::{baseline_remedy, sites_table};
@@ -53,15 +54,27 @@ fn verdict(view: &CheckView) -> String {
         ),
         processes => {
             let noun = if processes == 1 { "process" } else { "processes" };
+            let data = view.data.as_ref().map(data_line).unwrap_or_default();
             let way = view.way.map(|way| format!("it moves {way}\n")).unwrap_or_default();
             let left: String =
                 view.left_to_hook.iter().map(|it| format!("  its before-move hook must end this: {it}\n")).collect();
             format!(
-                "{name} can move: {processes} {noun}, {} of memory, predicted downtime {downtime}\n{way}{left}",
+                "{name} can move: {processes} {noun}, {} of memory, predicted downtime {downtime}\n{data}{way}{left}",
                 bytes(view.memory_bytes)
             )
         }
     }
+}
+
+fn data_line(data: &DataView) -> String {
+    let counted = |count: u64, noun| format!("{count} {noun}{}", if count == 1 { "" } else { "s" });
+    format!(
+        "it has {} with {}, changes {}/s of them, and has {}\n",
+        counted(data.files, "file"),
+        bytes(data.file_bytes),
+        bytes(Bytes(data.changed_bytes_per_s)),
+        counted(data.connections.into(), "TCP connection"),
+    )
 }
 
 /// Arguments of `godwit inspect`.

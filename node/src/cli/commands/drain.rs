@@ -19,6 +19,7 @@ use crate::cli::drained_volumes;
 use crate::cli::draining::{DrainProgress, POLL, Remaining, copies_at, one_way_notes, request, site_id};
 use crate::cli::losses::EarlierLosses;
 use crate::cli::offers::stayed;
+use crate::cli::transfers::show_moves_from;
 
 /// Arguments of `godwit drain`.
 #[derive(Args, Debug)]
@@ -114,8 +115,11 @@ async fn drain_until_empty(api: &ApiClient, args: &DrainArgs, out: Out) -> Resul
     let mut draining = request(api, site, true).await?;
     let leaving = draining.containers.clone();
     let patient = &if waits { api.retrying() } else { api.clone() };
-    let remaining =
-        if waits { follow(patient, args, &mut draining, out).await? } else { Remaining::of(api, &draining).await? };
+    let remaining = if waits {
+        show_moves_from(api, site, out, follow(patient, args, &mut draining, out)).await?
+    } else {
+        Remaining::of(api, &draining).await?
+    };
     let report = if args.wait_connections {
         Some(drain_report::follow(patient, site, (left(), remaining.is_done()), out).await?)
     } else {
@@ -149,7 +153,8 @@ async fn drain_by(api: &ApiClient, args: &DrainArgs, within: Millis, out: Out) -
     let draining: Draining = api.post(&["v1", "sites", &site, "drain-deadline"], &deadline).await?;
     let api = &if waits { api.retrying() } else { api.clone() };
     let wait = |span_ms| Duration::from_millis(if waits { span_ms } else { 0 });
-    let report = drain_report::follow(api, Some(&site), (wait(within.0), args.wait_connections), out).await?;
+    let following = drain_report::follow(api, Some(&site), (wait(within.0), args.wait_connections), out);
+    let report = show_moves_from(api, Some(&site), out, following).await?;
     out.show(&report, |report| outcomes_text(report) + &connections_text(report))?;
     let wanted = Duration::from_millis(within.0).saturating_sub(begun.elapsed() + POLL);
     if report.deadline_in_ms.is_some_and(|left| Duration::from_millis(left) < wanted) {

@@ -1,6 +1,5 @@
 //! `godwit offers`, `migrate` and `timeline`: start migrations and show their progress.
 
-mod progress;
 mod project;
 pub(in crate::cli) mod rebalance;
 mod request;
@@ -10,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use clap::Args;
 use futures::{Stream, StreamExt};
 use godwit_api::request::Notice;
-use godwit_api::view::{ContainerView, Migrate, OfferState, OfferView, Offered, TimelineView};
+use godwit_api::view::{ContainerView, Migrate, OfferState, OfferView, Offered, TimelineView, TransferView};
 use godwit_daemon_core::history::describe::say;
 use godwit_project::client::ApiClient;
 use godwit_project::terminal::error::{ApiError, CliError};
@@ -19,6 +18,7 @@ use godwit_project::terminal::output::{Out, measure_bytes};
 use godwit_protocol::event::EndReason;
 use godwit_protocol::{Event, Millis, OfferId};
 use indicatif::ProgressBar;
+use serde::Serialize;
 use serde_json::json;
 
 use self::request::{EndedOffer, offer_when_settled};
@@ -26,6 +26,7 @@ use crate::cli::losses::lost_memory;
 use crate::cli::offers::{is_unfit, offers_table, remedies, state, stayed};
 use crate::cli::passages::{baseline_remedy, one_way_note};
 use crate::cli::subjects::{self, Parts, ScopeArgs, Subject};
+use crate::cli::transfers;
 
 /// The end of `godwit offers --help`.
 pub const OFFERS_EXAMPLES: &str = "Examples:\n  godwit offers";
@@ -119,7 +120,7 @@ pub async fn migrate(api: &ApiClient, args: MigrateArgs, out: Out) -> Result<(),
         });
     }
     let bar = out.progress(&format!("offer {}", short(&offer)));
-    let stayed = follow(api, &mut notices, offer, &bar).await;
+    let stayed = follow(api, &mut notices, offer, &bar, out).await;
     bar.finish_and_clear();
     let stayed = stayed?;
     timeline(api, &offer.to_string(), out).await?;
@@ -152,9 +153,10 @@ async fn follow(
     notices: &mut (impl Stream<Item = Result<Notice, ApiError>> + Unpin),
     offer: OfferId,
     bar: &ProgressBar,
+    out: Out,
 ) -> Result<Option<String>, CliError> {
     let is_owner_silent = AtomicBool::new(false);
-    let mut progress = std::pin::pin!(progress::show_progress(api, offer, bar, &is_owner_silent));
+    let mut progress = std::pin::pin!(transfers::show_move(api, offer, bar, &is_owner_silent, out));
     while let Some(notice) = tokio::select! { notice = notices.next() => notice, never = &mut progress => never } {
         match notice? {
             Notice::Committed { event, .. } if event.offer() == Some(offer) => match *event {
@@ -221,10 +223,27 @@ pub struct TimelineArgs {
     pub offer: String,
 }
 
+/// The output of `godwit timeline`.
+#[derive(Serialize)]
+struct Timeline {
+    #[serde(flatten)]
+    timeline: TimelineView,
+    /// The progress of a move that is under way, if its owner answers.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    transfer: Option<TransferView>,
+}
+
 /// `godwit timeline`.
 pub async fn timeline(api: &ApiClient, offer: &str, out: Out) -> Result<(), CliError> {
     let timeline: TimelineView = api.get(&["v1", "offers", offer, "timeline"], &[]).await?;
-    out.show(&timeline, timeline_table)
+    let transfer = match transfers::is_under_way(timeline.state) {
+        true => transfers::snapshot(api, timeline.container, timeline.offer).await,
+        false => None,
+    };
+    out.show(&Timeline { timeline, transfer }, |Timeline { timeline, transfer }| {
+        let progress = transfer.map(|now| format!("\n{}", transfers::text(&timeline.container_name, &now)));
+        timeline_table(timeline) + &progress.unwrap_or_default()
+    })
 }
 
 pub(in crate::cli) fn timeline_table(timeline: &TimelineView) -> String {

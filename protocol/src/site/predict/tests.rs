@@ -4,6 +4,7 @@ use crate::container::Needs;
 use crate::id::Hash;
 use crate::record::done::Spans;
 use crate::record::offer::OfferReason;
+use crate::site::FileFootprint;
 use crate::{Address, Epoch, ImageId, MilliCpu};
 
 const NOW: Time = Time(1_000_000);
@@ -47,6 +48,7 @@ fn nearby(footprint: Footprint) -> Basis {
     Basis {
         source_kernel: None,
         facts: DowntimeFacts { footprint, ..DowntimeFacts::default() },
+        data: DataFootprint::default(),
         files: FileBytes::default(),
         image: Bytes(0),
         link: None,
@@ -147,4 +149,33 @@ fn pages_that_are_placed_after_the_resume_add_no_downtime() {
         Pace::default().forecast(NOW, Mode::PreCopy, MEMORY, MEMORY, Some(&basis)).downtime_ms.0
     };
     assert_eq!(downtime(false) - downtime(true), MEMORY.0 / PLACED_PER_MS);
+}
+
+#[test]
+fn connections_last_writes_and_untracked_files_add_to_the_downtime() {
+    let added = |files, connections| {
+        let basis = Basis { data: DataFootprint { files, connections }, ..nearby(SMALL) };
+        let [with, without] = [basis, nearby(SMALL)].map(|basis| predicted(&Pace::default(), Mode::Hybrid, &basis));
+        with - without
+    };
+    let tracked = FileFootprint { size: Bytes(4_000_000_000), names: 200_000, ..FileFootprint::default() };
+    assert_eq!(added(tracked, 0), 0);
+    assert_eq!(added(tracked, 1_000), 140);
+    assert_eq!(added(FileFootprint { write_rate: Bytes(220_000_000), ..tracked }, 0), 600 + 33);
+    assert_eq!(added(FileFootprint { untracked_names: tracked.names, ..tracked }, 0), 1_000);
+    assert_eq!(added(FileFootprint { untracked_changed: tracked.size, ..tracked }, 0), 2_000);
+    let most = Bytes(u64::MAX);
+    let lie =
+        FileFootprint { size: most, names: 0, write_rate: most, untracked_names: most.0, untracked_changed: most };
+    assert!(added(lie, u32::MAX) > 1_000_000);
+}
+
+#[test]
+fn a_move_that_took_as_long_as_its_connections_predicted_changes_no_prediction() {
+    let data = DataFootprint { connections: 10_000, ..DataFootprint::default() };
+    let (mut pace, mut crowded) = (Pace::default(), Basis { data, ..nearby(SMALL) });
+    let before = predicted(&pace, Mode::Hybrid, &crowded);
+    pace.learn(NOW, Mode::Hybrid, &offer(), Some(&crowded), &stood(before));
+    crowded.facts.moves = pace.local[&offer().container].moves.clone();
+    assert!(predicted(&pace, Mode::Hybrid, &crowded).abs_diff(before) <= 3);
 }

@@ -3,7 +3,7 @@
 use super::mesh::{Mesh, edge};
 use super::*;
 use crate::record::abort::{Abort, Then};
-use crate::record::offer::PreferredOnly;
+use crate::record::offer::{PreferredOnly, SECOND_WINDOW};
 
 fn award(sites: &[u8]) -> Award {
     Award { ranking: sites.iter().map(|n| Ranked { site: site(*n), score: 1 }).collect() }
@@ -51,6 +51,33 @@ fn under_classic_an_offer_names_the_preferred_site_although_it_seems_full() {
     (1..=5).for_each(|n| bench.hears(n, if n == 5 { 10 } else { 1 }));
     let effects = bench.on(Input::Operator(OperatorCommand::Migrate { container: id(1), prefer: Some(site(5)) }));
     assert_eq!((offers(&effects)[0].named.len(), offers(&effects)[0].named[0]), (5, site(5)));
+}
+
+#[test]
+fn an_operators_offer_after_one_without_bids_waits_longer_for_the_sites_that_it_names() {
+    for (is_heard, expected) in [(true, SECOND_WINDOW), (false, config().window)] {
+        let mut bench = Bench::owning(3, &[1]);
+        bench.loaded(1, &[1]);
+        (1..=2).filter(|_| is_heard).for_each(|n| bench.hears(n, 1));
+        let first = offers(&bench.on(migrate_to(2)))[0].clone();
+        bench.keeps(7, &first, EndReason::NoBids);
+        assert_eq!((first.window, offers(&bench.on(migrate_to(2)))[0].window), (config().window, expected));
+    }
+}
+
+#[test]
+fn an_offer_carries_the_files_and_connections_from_which_a_site_predicts() {
+    let mut bench = Bench::owning(3, &[1]).under(NEWEST_RULES);
+    bench.loaded(1, &[1]);
+    bench.on(Input::Observed(Observation::Footprint(id(1), Footprint::default())));
+    let predicted = |bench: &Bench| bench.site.predict_downtime(bench.now, &id(1), Bytes(0)).0;
+    let (idle, files) = (predicted(&bench), FileFootprint { untracked_names: 20_000, ..FileFootprint::default() });
+    bench.on(Input::Observed(Observation::Files(id(1), files)));
+    bench.on(Input::Observed(Observation::Connections(id(1), 1_000)));
+    assert_eq!(predicted(&bench) - idle, 100 + 140);
+    let effects = bench.on(migrate_to(2));
+    let [Effect::Append(message)] = &effects[..] else { panic!("{effects:?}") };
+    assert_eq!(message.attributes().get(), Some(DataFootprint { files, connections: 1_000 }));
 }
 
 /// A site that ignores the attribute can bid and win.

@@ -28,6 +28,9 @@ pub struct CheckView {
     pub memory_bytes: Bytes,
     /// The processes that would move.
     pub processes: usize,
+    /// The files and connections that would move, with those of its group. A site of 0.4.0 does not count them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub data: Option<DataView>,
     /// The downtime that its site predicts, from the handoffs that it has received.
     #[schema(value_type = u64)]
     pub predicted_downtime_ms: Millis,
@@ -51,6 +54,20 @@ pub struct CheckView {
     /// The baseline with which it would reach more of those sites, or return from more, after a restart at its site.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub advised_baseline: Option<String>,
+}
+
+/// The files and connections that count in a predicted downtime.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct DataView {
+    /// The files, directories and links in the writable layer and the volumes.
+    pub files: u64,
+    /// Their size.
+    #[schema(value_type = u64)]
+    pub file_bytes: Bytes,
+    /// The bytes that are written to them each second.
+    pub changed_bytes_per_s: u64,
+    /// The established TCP connections.
+    pub connections: u32,
 }
 
 /// One reason why a container cannot move.

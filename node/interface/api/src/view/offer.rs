@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use godwit_protocol::record::bid::Reason;
-use godwit_protocol::{Bytes, ContainerId, Millis, OfferId, PerMille, SiteId, Time};
+use godwit_protocol::{Bytes, ContainerId, MilliCpu, Millis, OfferId, PerMille, SiteId, Time};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -149,6 +149,18 @@ pub struct TransferView {
     pub done_bytes: u64,
     /// Those and the bytes that are left. It grows while the container writes.
     pub total_bytes: u64,
+    /// The rate of the last seconds. The owner measures it between requests, so it is null until one follows another by a second.
+    #[serde(default)]
+    pub bytes_per_s: Option<u64>,
+    /// The time for the bytes that are left, at that rate; null while nothing is sent.
+    #[serde(default)]
+    #[schema(value_type = Option<u64>)]
+    pub left_ms: Option<Millis>,
+    /// The CPU limit with which the source slows down a container that writes its memory faster than the link carries it, in
+    /// thousandths of a core; null if it does not.
+    #[serde(default)]
+    #[schema(value_type = Option<u32>)]
+    pub throttled_cpu_m: Option<MilliCpu>,
 }
 
 /// A site's refusal to bid.

@@ -11,7 +11,7 @@ import { DataTable } from "../components/DataTable";
 import { Loaded, Notice } from "../components/feedback";
 import { Card, Figure, Page } from "../components/layout";
 import { ContainerLink, isOpen, MoveRoute, OfferStatus } from "../components/values";
-import { bytes, duration, NONE, shortId, time } from "../format";
+import { bytes, cores, duration, NONE, shortId, time } from "../format";
 
 const PARENT = { label: "Handoffs", href: "/handoffs" };
 
@@ -27,6 +27,8 @@ const AWAIT_COMMIT = {
   retry: (failures: number, error: unknown) => failures < 8 && error instanceof ApiError && error.status === 404,
   retryDelay: 300,
 };
+
+const TRANSFER_POLL_MS = 1000;
 
 export default function Handoff({ id }: { id: string }) {
   const path = { params: { path: { offer: id } } };
@@ -62,6 +64,7 @@ export default function Handoff({ id }: { id: string }) {
               />
             )}
             {isOpen(view.summary.state) && <Stages state={view.summary.state} />}
+            {isOpen(view.summary.state) && view.summary.state !== "bidding" && <Transfer move={view.summary} />}
             {view.summary.state !== "ended" && <Figures move={view.summary} />}
             {view.waterfall.length > 0 && <Waterfall bars={view.waterfall} />}
             <Auction handoff={view} />
@@ -84,6 +87,36 @@ function Stages({ state }: { state: Schemas["OfferState"] }) {
         </li>
       ))}
     </ol>
+  );
+}
+
+/** The progress of a running move, from its container's owner. */
+function Transfer({ move }: { move: Move }) {
+  const path = { params: { path: { container: move.container } } };
+  const options = { refetchInterval: TRANSFER_POLL_MS };
+  const { data: now, isError } = api.useQuery("get", "/v1/containers/{container}/transfer", path, options);
+  if (isError || now?.offer !== move.offer) return null;
+  return (
+    <>
+      {now.throttled_cpu_m != null && (
+        <Notice
+          tone="warning"
+          title={`The container is slowed down to ${cores(now.throttled_cpu_m)} until its freeze`}
+          remedy="It writes memory faster than the link carries it."
+        />
+      )}
+      <div className="figures">
+        <Figure label="Sent" value={bytes(now.done_bytes)}>
+          of {bytes(now.total_bytes)}
+        </Figure>
+        <Figure label="Rate" value={now.bytes_per_s == null ? NONE : `${bytes(now.bytes_per_s)}/s`}>
+          in the last seconds
+        </Figure>
+        <Figure label="Time left" value={duration(now.left_ms == null ? null : Math.ceil(now.left_ms / 1000) * 1000)}>
+          at this rate
+        </Figure>
+      </div>
+    </>
   );
 }
 

@@ -234,7 +234,7 @@ impl Progress {
     fn show(&mut self, fleet: &FleetView) -> Duration {
         let lines: Vec<_> = fleet.slots.iter().filter(|slot| slot.state != SlotState::Waiting).map(slot_line).collect();
         for line in lines.iter().filter(|line| !self.lines.contains(line)) {
-            self.bar.suspend(|| self.out.remark(line));
+            self.out.remark(line);
             self.changed = Instant::now();
         }
         self.lines = lines;

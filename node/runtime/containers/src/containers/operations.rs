@@ -13,17 +13,18 @@ use godwit_checkpoint::criu::Tree;
 use godwit_dataplane::{NextHop, PacketSink};
 use godwit_oci::fence::Deadline;
 use godwit_protocol::container::Mode;
-use godwit_protocol::machine::{ProcessNeeds, SocketKinds};
-use godwit_protocol::site::Footprint;
-use godwit_protocol::{Address, ContainerId, Hash, ImageId, Millis, Time};
+use godwit_protocol::machine::ProcessNeeds;
+use godwit_protocol::site::Observation;
+use godwit_protocol::{Address, ContainerId, Hash, ImageId, MilliCpu, Millis, Time};
 
 use super::Containers;
 use super::needs::NeedsBook;
 use crate::blocking::{MOVE, QUICK, SLOW, TRANSFER, on_thread, within};
 use crate::exec::{ExecSession, ExecSpec};
-use crate::migration::process::{count_objects, socket_kinds};
+use crate::migration::process::{count_connections, count_objects, socket_kinds};
 use crate::migration::restore::Completion;
 use crate::migration::saved::{Saved, Saver, Unpacked};
+use crate::migration::throttle;
 use crate::traits::{
     ContainerDetails, ExitDetails, GroupStep, ImageOps, LifecycleOps, MemberPaths, MigrationOps, NetworkOps,
     ProtectionOps, StateOps,
@@ -141,14 +142,21 @@ impl LifecycleOps for Containers {
         Box::pin(within("check", Some(container), SLOW, self.check_with_group(container, with_inventory)))
     }
 
-    fn footprint(&self, container: ContainerId) -> Answer<'_, Footprint> {
-        Box::pin(async move { Ok(self.census(container).await?.0) })
-    }
-
-    fn census(&self, container: ContainerId) -> Answer<'_, (Footprint, SocketKinds)> {
+    fn census(&self, container: ContainerId) -> Answer<'_, Vec<Observation>> {
         let count = async move {
             let pid = self.expect(container).await?.pid.ok_or(ErrorKind::NotRunning)?;
-            on_thread(move || Ok(Tree::of(pid).map(|tree| (count_objects(&tree), socket_kinds(&tree)))?)).await
+            on_thread(move || {
+                let tree = Tree::of(pid)?;
+                let footprint = count_objects(&tree);
+                // The members of a group may share a network, whose connections must not count for each.
+                let connections = count_connections(pid).min(footprint.descriptors);
+                Ok(vec![
+                    Observation::Footprint(container, footprint),
+                    Observation::Sockets(container, socket_kinds(&tree)),
+                    Observation::Connections(container, connections),
+                ])
+            })
+            .await
         };
         Box::pin(within("measure", Some(container), QUICK, count))
     }
@@ -240,6 +248,10 @@ impl MigrationOps for Containers {
     fn memory_progress(&self, container: ContainerId) -> Answer<'_, Option<(u64, u64)>> {
         let arriving = || self.pending_starts.get(container)?.restore.progress();
         Box::pin(std::future::ready(Ok(self.precopy_progress(container).or_else(arriving))))
+    }
+
+    fn cpu_throttle(&self, container: ContainerId) -> Answer<'_, Option<MilliCpu>> {
+        Box::pin(std::future::ready(Ok(throttle::limit(&self.work_dir(container)))))
     }
 
     fn begin_precopy(&self, container: ContainerId, dir: PathBuf, source: PathBuf) -> Answer<'_, ()> {

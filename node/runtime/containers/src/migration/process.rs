@@ -73,6 +73,14 @@ pub(crate) fn socket_kinds(tree: &Tree) -> SocketKinds {
     descriptors(tree).map(|descriptor| kind_of(&descriptor.path())).fold(SocketKinds::default(), SocketKinds::union)
 }
 
+/// The established and half-closed TCP connections in a process's network, over IPv4 and IPv6, by the kernel's counter.
+pub(crate) fn count_connections(pid: u32) -> u32 {
+    let snmp = fs::read_to_string(format!("/proc/{pid}/net/snmp")).unwrap_or_default();
+    let mut lines = snmp.lines().filter(|line| line.starts_with("Tcp:")).map(str::split_whitespace);
+    let mut fields = lines.next().into_iter().flatten().zip(lines.next().into_iter().flatten());
+    fields.find(|(name, _)| *name == "CurrEstab").and_then(|(_, count)| count.parse().ok()).unwrap_or(0)
+}
+
 /// Counts the kernel objects of a process tree. A process that exits meanwhile counts for less.
 pub(crate) fn count_objects(tree: &Tree) -> Footprint {
     let of_process = |pid| {

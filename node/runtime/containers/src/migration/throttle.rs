@@ -35,11 +35,8 @@ pub fn lower(work_dir: &WorkDir, cgroups: &[PathBuf], limit: MilliCpu) -> Result
     let file = files.find(|file| file.exists());
     let file = file.ok_or_else(|| ErrorKind::Unsupported("its cgroup has no CPU quota".into()))?;
     let content = read(&file)?;
-    let period = if file.ends_with(MAX) { content.clone() } else { read(&file.with_file_name(PERIOD))? };
-    let period_us: u64 = period.split_whitespace().next_back().and_then(|it| it.parse().ok()).unwrap_or_default();
-    let quota_us = (period_us * u64::from(limit.0) / 1000).max(QUOTA_MIN_US);
-    // No number stands for no quota: `max`, or -1.
-    if content.split_whitespace().next().and_then(|it| it.parse::<u64>().ok()).is_some_and(|own| own <= quota_us) {
+    let quota_us = (period_us(&file)? * u64::from(limit.0) / 1000).max(QUOTA_MIN_US);
+    if parse_quota_us(&content).is_some_and(|own| own <= quota_us) {
         return Ok(());
     }
     let record = work_dir.root().join(RECORD);
@@ -54,6 +51,13 @@ pub fn is_lowered(work_dir: &WorkDir) -> bool {
     work_dir.root().join(RECORD).exists()
 }
 
+/// The limit that [`lower`] has set, until [`lift`].
+pub fn limit(work_dir: &WorkDir) -> Option<MilliCpu> {
+    let OwnQuota { file, .. } = read_json(&work_dir.root().join(RECORD)).ok()??;
+    let quota_us = parse_quota_us(&read(&file).ok()?)?;
+    quota_us.saturating_mul(1000).checked_div(period_us(&file).ok()?)?.try_into().ok().map(MilliCpu)
+}
+
 /// Gives a container its own quota again, if [`lower`] has changed it.
 pub fn lift(work_dir: &WorkDir) -> Result<(), ErrorKind> {
     let record = work_dir.root().join(RECORD);
@@ -63,6 +67,17 @@ pub fn lift(work_dir: &WorkDir) -> Result<(), ErrorKind> {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(ErrorKind::io("write", &file)(error)),
         _ => fs::remove_file(&record).map_err(ErrorKind::io("remove", &record)),
     }
+}
+
+/// None for no quota: `max`, or -1.
+fn parse_quota_us(content: &str) -> Option<u64> {
+    content.split_whitespace().next()?.parse().ok()
+}
+
+/// The period of the quota in this file.
+fn period_us(file: &Path) -> Result<u64, ErrorKind> {
+    let period = if file.ends_with(MAX) { read(file)? } else { read(&file.with_file_name(PERIOD))? };
+    Ok(period.split_whitespace().next_back().and_then(|it| it.parse().ok()).unwrap_or_default())
 }
 
 fn read(file: &Path) -> Result<String, ErrorKind> {
@@ -90,7 +105,11 @@ mod tests {
                 assert_eq!(lowered(500), own);
             }
             assert_eq!([lowered(125), lowered(5)], ["12500", "1000"]);
+            // The kernel keeps the period in the file of cgroups v2.
+            fs::write(&file, if name == MAX { "3000 100000\n" } else { "3000\n" }).unwrap();
+            assert_eq!(limit(&work_dir), Some(MilliCpu(30)));
             lift(&work_dir).and_then(|()| lift(&work_dir)).unwrap();
+            assert_eq!(limit(&work_dir), None);
             assert_eq!(read(&file).unwrap(), own);
         }
     }

@@ -10,6 +10,7 @@ pub(crate) mod cdi;
 pub(crate) mod cgroup;
 pub(crate) mod devices;
 pub(crate) mod diag;
+pub mod files;
 pub mod gpu;
 mod host;
 pub(crate) mod jetson;

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use godwit_api::text_causes::{DISK_FULL, is_disk_full};
 use godwit_checkpoint::inventory::ObstacleKind;
 use godwit_chunks::{ManifestError, Part, PartKey, Progress, PublishError, Pull, PullError, Pulled};
 use godwit_containers::ErrorKind;
@@ -106,7 +107,12 @@ impl Failure {
 
 impl From<Failure> for Reason {
     fn from(failure: Failure) -> Self {
-        let text = Text::clipped(&chain(&failure));
+        let whole = chain(&failure);
+        let mut text = Text::clipped(&whole);
+        // The cause comes last, where a long path pushes it out of the reason.
+        if is_disk_full(&whole) && !is_disk_full(text.as_str()) {
+            text = Text::clipped(&format!("{DISK_FULL}: {whole}"));
+        }
         match failure {
             Failure::Engine(error)
                 if matches!(error.cause, ErrorKind::ImageAbsent(_) | ErrorKind::WrongImage { .. }) =>

@@ -5,6 +5,7 @@ use godwit_protocol::policy::Policy;
 use godwit_protocol::policy::facts::Omission;
 use godwit_protocol::policy::score::{Part, Term, total};
 use godwit_protocol::policy::spread::REPLICA_POINTS;
+use godwit_protocol::record::offer::SECOND_WINDOW;
 use godwit_protocol::{OfferId, SiteId};
 
 use super::describe::say;
@@ -62,6 +63,15 @@ impl History {
             sites,
             omitted: u32::try_from(left.len().saturating_sub(UNNAMED_MAX)).unwrap_or(u32::MAX),
         })
+    }
+
+    /// The state of an offer with a short window that has no bid, while a site that it names and that may win has not answered.
+    pub fn unanswered(&self, offer: &OfferId, only_target: Option<SiteId>) -> Option<OfferState> {
+        let entry =
+            self.offers.get(offer).filter(|entry| entry.bids.is_empty() && entry.body.window < SECOND_WINDOW)?;
+        let mut awaited = entry.body.named.iter().filter(|site| only_target.is_none_or(|only| only == **site));
+        let is_silent = awaited.any(|site| entry.declines.iter().all(|(other, _)| other != site));
+        (is_silent && entry.last_abort.is_none()).then_some(entry.state)
     }
 
     fn bidder(&self, entry: &Entry, rank: u32, site: &SiteId) -> ExplainedSite {

@@ -4,22 +4,28 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use godwit_api::error::{ApiProblem, Kind};
-use godwit_api::view::ConstraintsView;
+use godwit_api::view::{ConstraintsView, OfferState};
 use godwit_checkpoint::inventory::Obstacle;
 use godwit_containers::containers::DeviceOps;
+use godwit_containers::traits::LifecycleOps;
 use godwit_protocol::cluster::PodHome;
 use godwit_protocol::constraints::HostBound;
+use godwit_protocol::record::offer::SECOND_WINDOW;
 use godwit_protocol::site::{Input, Observation, OperatorCommand};
 use godwit_protocol::{ContainerId, OfferId, SiteId};
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
+use tracing::info;
 
 use super::Lifecycle;
 use crate::activity::{Activity, Request};
 use crate::loop_core::LoopCore;
 use crate::problem::stopping;
 
-/// The longest wait for the size of a container's files. After it the last measurement counts.
+/// An offer's longest wait for the measurements of its container. After it the last ones count.
 const MEASURING: Duration = Duration::from_millis(500);
+
+/// The interval at which an offer is checked for its first bid.
+const BID_POLL: Duration = Duration::from_millis(10);
 
 /// The sites to which an operator lets a container move.
 #[derive(Clone, Copy, Debug)]
@@ -34,6 +40,10 @@ impl Destination {
             Self::Best { prefer } => prefer,
             Self::Only(site) => Some(site),
         }
+    }
+
+    const fn only(self) -> Option<SiteId> {
+        if let Self::Only(site) = self { Some(site) } else { None }
     }
 }
 
@@ -54,8 +64,28 @@ impl Loss {
 }
 
 impl Lifecycle {
-    /// Offers a container with its group, and returns the offer once it is committed.
+    /// Offers a container with its group, and returns the committed offer. If that gets no bid and a site was late for it, a second
+    /// offer follows, whose window is [`SECOND_WINDOW`].
     pub async fn migrate(
+        &self,
+        container: ContainerId,
+        destination: Destination,
+        loss: Loss,
+    ) -> Result<OfferId, ApiProblem> {
+        let offer = self.offer_once(container, destination, loss).await?;
+        let end = Instant::now() + Duration::from_millis(SECOND_WINDOW.0);
+        loop {
+            match self.event_loop.core(move |core| core.history.unanswered(&offer, destination.only())).await? {
+                Some(OfferState::Bidding) if Instant::now() < end => sleep(BID_POLL).await,
+                Some(OfferState::Ended) => break,
+                _ => return Ok(offer),
+            }
+        }
+        info!(offer = %offer.short(), "a site was late for the bidding: offering the container again");
+        self.offer_once(container, destination, loss).await
+    }
+
+    async fn offer_once(
         &self,
         container: ContainerId,
         destination: Destination,
@@ -72,7 +102,7 @@ impl Lifecycle {
             // A sleeper may save data at its stop signal.
             self.wake_here(container).await?;
         }
-        let (is_stopped, obstacle) = self.inspect_for_move(container).await?;
+        let (is_stopped, obstacle) = self.inspect_for_move(container, MEASURING).await?;
         if let Some(Obstacle { object, remedy, .. }) = obstacle {
             return Err(ApiProblem::new(Kind::Conflict, format!("the container {object}")).remedy(remedy));
         }
@@ -104,14 +134,19 @@ impl Lifecycle {
         offer.committed().await.map(OfferId::from)
     }
 
-    /// Whether a container's whole group is stopped or asleep now, and the obstacle to its move if it is stopped.
-    pub async fn inspect_for_move(&self, container: ContainerId) -> Result<(bool, Option<Obstacle>), ApiProblem> {
+    /// Whether a container's whole group is stopped or asleep now, and the obstacle to its move if it is stopped. Waits at
+    /// most for `measuring` until the group is measured.
+    pub async fn inspect_for_move(
+        &self,
+        container: ContainerId,
+        measuring: Duration,
+    ) -> Result<(bool, Option<Obstacle>), ApiProblem> {
         let inspections = self.event_loop.ask(move |host, core| {
             let members = core.ledger.state().group_members(&container).into_iter();
             join_all(members.filter(|id| core.allows(id, Request::Access)).map(|id| host.handle.inspection(core, id)))
         });
         inspections.await?.await;
-        self.measure_for_offer(container).await?;
+        self.measure_for_offer(container, measuring).await?;
         self.event_loop
             .ask(move |host, core| {
                 if !core.allows(&container, Request::Access) {
@@ -127,16 +162,21 @@ impl Lifecycle {
             .await
     }
 
-    /// Tells the site which devices are held now, what its containers need of a machine and, if that is quick to find out, the size of a group's files.
-    async fn measure_for_offer(&self, container: ContainerId) -> Result<(), ApiProblem> {
+    /// Tells the site which devices are held now, what its containers need of a machine and, if that is quick to find out,
+    /// a group's files, kernel objects and connections.
+    async fn measure_for_offer(&self, container: ContainerId, wait: Duration) -> Result<(), ApiProblem> {
         let (runtime, members) = (&self.context.runtime, self.context.ledger.borrow().group_members(&container));
-        let files = join_all(members.into_iter().map(|id| async move {
-            Some(Observation::Files(id, timeout(MEASURING, runtime.file_bytes(id)).await.ok()?.ok()?))
+        let measured = join_all(members.into_iter().map(|id| async move {
+            let (files, counts) =
+                tokio::join!(timeout(wait, runtime.file_footprint(id)), timeout(wait, runtime.census(id)));
+            // A member that has exited has only files.
+            let files = files.into_iter().flatten().map(move |files| Observation::Files(id, files));
+            files.chain(counts.ok().and_then(Result::ok).unwrap_or_default()).collect::<Vec<_>>()
         }));
-        let mut all = files.await;
-        all.push(runtime.host_devices().await.ok().map(Observation::Devices));
-        all.push(Some(Observation::Needs(runtime.process_needs().await)));
-        let inputs = all.into_iter().flatten().map(Input::Observed);
+        let mut all = measured.await.concat();
+        all.extend(runtime.host_devices().await.ok().map(Observation::Devices));
+        all.push(Observation::Needs(runtime.process_needs().await));
+        let inputs = all.into_iter().map(Input::Observed);
         self.event_loop.core(move |core| inputs.for_each(|input| core.enqueue_site_input(input))).await
     }
 }

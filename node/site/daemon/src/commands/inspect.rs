@@ -1,11 +1,12 @@
 //! Reports a container's resource use, its specification, and whether it can move.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use godwit_api::caller::Caller;
 use godwit_api::error::ApiProblem;
 use godwit_api::operation::{Operation, Target};
-use godwit_api::view::{CheckView, ObstacleView, SpecView, StatsView, UsageView};
+use godwit_api::view::{CheckView, DataView, ObstacleView, SpecView, StatsView, UsageView};
 use godwit_checkpoint::inventory::{Obstacle, ObstacleKind};
 use godwit_containers::Movability;
 use godwit_containers::traits::LifecycleOps;
@@ -20,10 +21,13 @@ use godwit_protocol::cluster::PodHome;
 use godwit_protocol::container::Kind;
 use godwit_protocol::device::MoveWay;
 use godwit_protocol::hosting::DefinedBy;
-use godwit_protocol::site::Input;
+use godwit_protocol::site::DataFootprint;
 use godwit_protocol::{ContainerId, Millis, Time};
 
 use super::Commands;
+
+/// A check's longest wait for the measurements of its container: enough to walk a million files.
+const MEASURING: Duration = Duration::from_secs(10);
 
 impl Commands {
     /// Combines a container's resource use, as its owner reports it, with its name and limits from the ledger.
@@ -53,7 +57,7 @@ impl Commands {
 
     pub(super) async fn check_here(&self, container: ContainerId, inventory: bool) -> Result<CheckView, ApiProblem> {
         self.event_loop.core(move |core| core.check(&container, Request::Access)).await??;
-        let (stopped, obstacle) = self.lifecycle.inspect_for_move(container).await?;
+        let (stopped, obstacle) = self.lifecycle.inspect_for_move(container, MEASURING).await?;
         let obstacle =
             obstacle.or(self.event_loop.core(move |core| passages::declined_everywhere(core, &container)).await?);
         let mut found = match stopped {
@@ -73,11 +77,6 @@ impl Commands {
             Obstacle::of_container(object, "compare the devices in `godwit sites`")
         })));
         let register = state.container(&container).ok_or_else(|| unknown(&container))?.register.clone();
-        // A member of a group that can move may have exited.
-        let needs = godwit_protocol::site::Observation::Needs(self.context.runtime.process_needs().await);
-        let counted =
-            crate::load::count(&*self.context.runtime, container).await.into_iter().chain([needs]).map(Input::Observed);
-        self.event_loop.core(move |core| counted.for_each(|input| core.enqueue_site_input(input))).await?;
         let (memory, restarts) = (found.memory, way == Ok(Some(MoveWay::Restart)));
         let is_stateful = register.profile.kind == Kind::Stateful;
         let sites = self.event_loop.core(move |core| {
@@ -88,6 +87,8 @@ impl Commands {
         let (baseline, advised_baseline, sites) = sites.await?;
         let predicted = self.event_loop.core(move |core| core.site.predict_downtime(now(), &container, memory));
         let predicted_downtime_ms = if stopped { Millis(0) } else { predicted.await? };
+        let DataFootprint { files, connections } =
+            self.event_loop.core(move |core| core.site.data_footprint(&container)).await?;
         let view = |obstacle: Obstacle| ObstacleView {
             problem: format!("{} {}", obstacle.process.as_deref().unwrap_or("the container"), obstacle.object),
             remedy: obstacle.remedy,
@@ -103,6 +104,12 @@ impl Commands {
             restartable,
             memory_bytes: memory,
             processes: found.processes,
+            data: Some(DataView {
+                files: files.names,
+                file_bytes: files.size,
+                changed_bytes_per_s: files.write_rate.0,
+                connections: if found.processes == 0 { 0 } else { connections },
+            }),
             predicted_downtime_ms,
             sites,
             baseline,

@@ -23,6 +23,7 @@ mod lines;
 mod logs;
 mod moving;
 mod provider;
+mod rates;
 #[cfg(test)]
 mod released_wire;
 mod set_aside;
@@ -61,6 +62,7 @@ pub(super) struct Commands {
     /// Held while an identity provider is put in force.
     pub adopting: tokio::sync::Mutex<()>,
     pub users: godwit_api::users::Users,
+    pub rates: parking_lot::Mutex<rates::Rates>,
     /// The earliest time for the next head of the log of actions. Held while one is appended.
     pub next_head: tokio::sync::Mutex<tokio::time::Instant>,
     /// Held while the file of enrolment tokens changes.

@@ -34,14 +34,8 @@ impl Footprints {
         let mut observations = Vec::new();
         for (&container, usage) in due {
             self.0.insert(container, (Instant::now(), usage.memory));
-            observations.extend(count(runtime, container).await);
+            observations.extend(runtime.census(container).await.unwrap_or_default());
         }
         observations
     }
-}
-
-/// Counts a container's kernel objects, and the kinds of its sockets. One that does not run gives nothing.
-pub(crate) async fn count(runtime: &dyn LifecycleOps, container: ContainerId) -> Vec<Observation> {
-    let Ok((footprint, sockets)) = runtime.census(container).await else { return Vec::new() };
-    vec![Observation::Footprint(container, footprint), Observation::Sockets(container, sockets)]
 }

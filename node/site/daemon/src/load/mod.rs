@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use file_sizes::FileSizes;
 use footprints::Footprints;
-pub(crate) use footprints::count;
 use godwit_containers::containers::DeviceOps;
 use godwit_containers::lazy::LazyRuntime;
 use godwit_containers::monitor::{SiteLoad, gpu};

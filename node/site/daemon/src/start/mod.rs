@@ -332,6 +332,7 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
         tokens: Arc::default(),
         adopting: tokio::sync::Mutex::default(),
         users: users.clone(),
+        rates: parking_lot::Mutex::default(),
         next_head: tokio::time::Instant::now().into(),
     });
     commands.fleets.lend_fleet_specs();

@@ -107,7 +107,7 @@ impl ProjectMove {
             return Ok(());
         }
         let bar = out.progress(&self.containers.join(", "));
-        let ended = match follow(api, &mut notices, offer, &bar).await {
+        let ended = match follow(api, &mut notices, offer, &bar, out).await {
             Ok(stayed) => Ok(stayed),
             // The handoff goes on without the stream of events.
             Err(_) => poll_end(api, offer).await,

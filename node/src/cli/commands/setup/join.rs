@@ -208,7 +208,7 @@ async fn apply(
     let (mut answered, mut shown) = (None, String::new());
     let mut tell = |text: String| {
         if begun.elapsed() > scaled(PROMPT) && std::mem::replace(&mut shown, text.clone()) != text {
-            bar.suspend(|| out.remark(text.trim_end()));
+            out.remark(text.trim_end());
         }
     };
     loop {

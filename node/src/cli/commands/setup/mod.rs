@@ -207,7 +207,7 @@ async fn admitted(api: &ApiClient, config: &Config, out: Out) -> Result<StatusVi
                 if remark_at.take_if(|at| *at < tokio::time::Instant::now()).is_some() {
                     let text =
                         "waiting for this site's admission in the ledger; after a removal it needs `godwit join`";
-                    bar.suspend(|| out.remark(text));
+                    out.remark(text);
                 }
                 bar.set_message(format!("fetch the ledger: block {height}"));
                 "it runs, and the ledger that it has does not list it as a member"

@@ -13,7 +13,7 @@ pub use ownership::give_to_group;
 pub use preallocation::release_preallocated;
 pub use quota::Project;
 pub use reserve::{Reserve, free_space};
-pub use usage::{DiskUsage, measure_deleted, measure_tree};
+pub use usage::{DiskUsage, measure_changed, measure_deleted, measure_tree};
 pub use walk::{each_file, remove_tree};
 
 /// The extended attribute of a volume's root that holds its lineage. A file system that cannot store it still takes the volume.

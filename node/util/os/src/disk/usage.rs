@@ -6,6 +6,7 @@ use std::iter::Sum;
 use std::ops::{Add, Sub};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use rustix::fs::{FileType, statfs};
 
@@ -73,15 +74,26 @@ impl Sum for DiskUsage {
 /// it takes time to measure; the blocks count once.
 #[must_use]
 pub fn measure_tree(root: &Path) -> DiskUsage {
-    let (mut sum, mut linked) = (DiskUsage::default(), HashSet::new());
+    measure_changed(root, UNIX_EPOCH).0
+}
+
+/// As [`measure_tree`], with the bytes of the regular files that have changed in the second of `since`, or later.
+#[must_use]
+pub fn measure_changed(root: &Path, since: SystemTime) -> (DiskUsage, u64) {
+    let since_s = i128::from(since.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs());
+    let (mut sum, mut changed, mut linked) = (DiskUsage::default(), 0_u64, HashSet::new());
     drop(walk(root, &mut |entry| {
         let stat = entry.stat;
         let is_new =
             stat.st_nlink < 2 || entry.kind() == FileType::Directory || linked.insert((stat.st_dev, stat.st_ino));
-        sum = sum + DiskUsage::of_file(if is_new { stat.st_blocks.try_into().unwrap_or(0) } else { 0 });
+        let file = DiskUsage::of_file(if is_new { stat.st_blocks.try_into().unwrap_or(0) } else { 0 });
+        sum = sum + file;
+        if entry.kind() == FileType::RegularFile && i128::from(stat.st_ctime) >= since_s {
+            changed = changed.saturating_add(file.bytes);
+        }
         Ok(())
     }));
-    sum
+    (sum, changed)
 }
 
 /// Measures the deleted files on disk that these processes have open or mapped.

@@ -4,12 +4,16 @@ pub mod layout;
 pub mod table;
 
 use std::io::{IsTerminal, Write};
+use std::sync::LazyLock;
 
-use indicatif::{ProgressBar, ProgressStyle};
+use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 use layout::Layout;
 use serde::Serialize;
 
 use super::error::CliError;
+
+/// The bars that are shown. Each gets a line.
+static BARS: LazyLock<MultiProgress> = LazyLock::new(Default::default);
 
 /// How a command shows its answer.
 #[derive(Clone, Copy, Debug)]
@@ -61,10 +65,10 @@ impl Out {
         stdout.write_all(text.as_bytes()).and_then(|()| stdout.flush()).map_err(print_failed)
     }
 
-    /// A remark for a person, on standard error, so that it is not taken for the answer.
+    /// A remark for a person, on standard error, so that it is not taken for the answer. It goes above the bars.
     pub fn remark(self, text: &str) {
         if !self.json {
-            eprintln!("{text}");
+            BARS.suspend(|| eprintln!("{text}"));
         }
     }
 
@@ -73,8 +77,6 @@ impl Out {
         if self.json || !std::io::stderr().is_terminal() {
             return ProgressBar::hidden();
         }
-        // Bars that are shown at the same time get a line each.
-        static BARS: std::sync::LazyLock<indicatif::MultiProgress> = std::sync::LazyLock::new(Default::default);
         let bar = BARS.add(ProgressBar::new_spinner()).with_message(message.to_owned());
         bar.enable_steady_tick(std::time::Duration::from_millis(120));
         bar

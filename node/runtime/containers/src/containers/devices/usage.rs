@@ -8,6 +8,7 @@ use godwit_checkpoint::inventory::{HeldDevice, Obstacle, held_devices};
 use godwit_oci::external::ContainerView;
 use godwit_protocol::container::Kind;
 use godwit_protocol::device::{Device, DeviceUser, GPU, HostDevices, Portion};
+use godwit_protocol::site::FileFootprint;
 use godwit_protocol::{Bytes, ContainerId, PerMille};
 use oci_spec::runtime::Spec as Bundle;
 
@@ -16,9 +17,9 @@ use crate::config::AssignedDevices;
 use crate::containers::Containers;
 use crate::containers::kept_volumes::is_lasting;
 use crate::containers::needs::NeedsBook;
-use crate::disk::tree_size;
 use crate::engine::Container;
 use crate::monitor::devices::{self, Measured};
+use crate::monitor::files::measure_files;
 use crate::{Answer, ErrorKind, State};
 
 /// The measurements of devices and files for offers.
@@ -26,8 +27,8 @@ pub trait DeviceOps: Send + Sync {
     /// The host's devices, and each container's use of them.
     fn host_devices(&self) -> Answer<'_, HostDevices>;
 
-    /// The size of the writable layer and the volumes that would move with a container.
-    fn file_bytes(&self, container: ContainerId) -> Answer<'_, Bytes>;
+    /// Measures the writable layer and the volumes that would move with a container.
+    fn file_footprint(&self, container: ContainerId) -> Answer<'_, FileFootprint>;
 }
 
 impl DeviceOps for Containers {
@@ -35,13 +36,14 @@ impl DeviceOps for Containers {
         Box::pin(within("measure devices", None, QUICK, self.measure_devices()))
     }
 
-    fn file_bytes(&self, container: ContainerId) -> Answer<'_, Bytes> {
+    fn file_footprint(&self, container: ContainerId) -> Answer<'_, FileFootprint> {
         Box::pin(within("measure", Some(container), SLOW, async move {
             let found = self.expect_carried(container).await?;
             let deploy = found.spec()?.deploy;
             let kept = found.volumes.iter().filter(|(at, _)| is_lasting(&deploy, at)).map(|(_, it)| it.clone());
             let trees = if deploy.kind == Kind::Stateful { found.folders() } else { kept.collect() };
-            on_thread(move || Ok(Bytes(trees.iter().map(|tree| tree_size(tree)).sum()))).await
+            let pid = found.pid;
+            on_thread(move || Ok(measure_files(&trees, pid))).await
         }))
     }
 }
