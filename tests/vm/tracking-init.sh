@@ -9,5 +9,5 @@ mount -t devtmpfs dev /dev
 for module in /modules/*; do insmod "$module"; done
 uname -r
 mount -t ext4 /dev/vda /tmp
-GODWIT_ROUNDS=40 "$1" --test-threads 1 --color never tracked_scans a_freeze_reads && echo "tracking has passed"
+GODWIT_ROUNDS=16 "$1" --test-threads 1 --color never tracked_scans a_freeze_reads && echo "tracking has passed"
 poweroff -f

@@ -47,7 +47,7 @@ impl Edit {
         let extents = [was.extents.get(..usize::try_from(self.kept_extents).ok()?)?, &self.extents].concat();
         let count =
             usize::try_from(self.chunk_count).ok().filter(|count| *count <= was.chunks.len() + self.chunks.len())?;
-        let mut chunks = was.chunks.clone();
+        let mut chunks = was.chunks[..count.min(was.chunks.len())].to_vec();
         chunks.resize(count, Hash::ZERO);
         for (at, hash) in self.chunks {
             *chunks.get_mut(usize::try_from(at).ok()?)? = hash;

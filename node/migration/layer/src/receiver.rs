@@ -193,6 +193,9 @@ impl Receiver {
                     weight
                 }
                 SourceFrame::Says(FromSource::Edit(edit)) => {
+                    if edited.last().is_some_and(|last: &Entry| last.path >= edit.path) {
+                        return Err(SessionError::Broken("changes out of order"));
+                    }
                     let entry = base.at(&edit.path).and_then(|old| edit.apply(old)).ok_or(SessionError::Damaged)?;
                     edited.push_mut(entry).weight()
                 }
@@ -493,6 +496,21 @@ mod tests {
         let hole = |at| entry(at, Kind::File(Content { size: 700_000, ..Content::default() }));
         let refused = refusal(&told(&[dir(""), hole("a"), hole("b")]), Form::Plain);
         assert!(matches!(refused, SessionError::Layer(LayerError::TooLarge { .. })), "{refused:?}");
+    }
+
+    #[test]
+    fn a_file_is_edited_once_in_a_round() {
+        let extents = vec![Extent { offset: 0, length: 8 * CHUNK }];
+        let large = entry("f", Kind::File(Content { size: 8 * CHUNK, extents, chunks: vec![Hash([1; 32]); 8] }));
+        let target = tempfile::tempdir().unwrap();
+        let mut receiver = Receiver::open(target.path(), Form::Plain, Limits::default()).unwrap();
+        receiver.hear(&mut &told(&[dir(""), large.clone()])[GREETING.len()..]).unwrap();
+        let mut bytes = Vec::new();
+        FromSource::Round { on_yours: true }.write(&mut bytes).unwrap();
+        for _ in 0..2 {
+            FromSource::Edit(crate::edit::Edit::between(&large, &file("f", b"f")).unwrap()).write(&mut bytes).unwrap();
+        }
+        assert!(matches!(receiver.hear(&mut &bytes[..]), Err(SessionError::Broken("changes out of order"))));
     }
 
     #[test]

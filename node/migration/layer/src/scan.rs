@@ -217,9 +217,9 @@ impl Scanner {
             None => BTreeMap::from([(LayerPath::ROOT, true)]),
         };
         let round = Round::new(self, moment, before);
-        let (listing, has_mounts) = (round.list(suspects)?, round.has_mounts.load(Ordering::Relaxed));
+        let (listing, has_untracked) = (round.list(suspects)?, round.has_untracked.load(Ordering::Relaxed));
         if let Some(tracking) = &mut self.tracking {
-            tracking.must_walk |= has_mounts;
+            tracking.must_walk |= has_untracked;
         }
         Ok(listing)
     }
@@ -270,13 +270,13 @@ struct Round<'a> {
     moment: Moment,
     /// What changed before, counts.
     before: Duration,
-    /// Whether something is mounted within the tree. Its changes have no events.
-    has_mounts: AtomicBool,
+    /// Whether the tree has a mount, or a file in persistent memory. Their changes may have no event.
+    has_untracked: AtomicBool,
 }
 
 impl<'a> Round<'a> {
     const fn new(scanner: &'a Scanner, moment: Moment, before: Duration) -> Self {
-        Self { scanner, moment, before, has_mounts: AtomicBool::new(false) }
+        Self { scanner, moment, before, has_untracked: AtomicBool::new(false) }
     }
 
     fn is_quiet(&self, fingerprint: &Fingerprint) -> bool {

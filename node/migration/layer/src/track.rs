@@ -120,6 +120,10 @@ impl Touched {
         self.weight += added;
     }
 
+    const fn is_full(&self) -> bool {
+        self.weight > BACKLOG_MAX
+    }
+
     fn lost() -> Self {
         Self { is_lost: true, ..Self::default() }
     }
@@ -149,7 +153,7 @@ impl Watcher {
     /// Reads all events that the kernel has queued.
     fn drain(&mut self) {
         let is_complete = self.names.drain(&mut self.current).is_ok() & self.ranges.drain(&mut self.current);
-        if !is_complete || self.current.weight > BACKLOG_MAX {
+        if !is_complete || self.current.is_full() {
             self.current = Touched::lost();
         }
     }

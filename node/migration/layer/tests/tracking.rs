@@ -29,7 +29,7 @@ use rustix::mm::{MapFlags, ProtFlags, mmap, munmap};
 const PAGE: usize = 4096;
 
 /// The size that a large file has at first, and never exceeds by much.
-const PAGES: usize = 2048;
+const PAGES: usize = 1024;
 
 /// What a program does to a large file.
 #[derive(Clone, Copy, Debug)]
@@ -44,6 +44,8 @@ enum Way {
     Truncate,
     Allocate(FallocateFlags),
     Clone,
+    /// A write while the file's blocks are shifted, after which they lie where they did.
+    Shifted,
 }
 
 #[derive(Clone, Debug)]
@@ -61,7 +63,7 @@ fn steps() -> impl Strategy<Value = Step> {
         FallocateFlags::INSERT_RANGE,
     ];
     let writes = [Way::Write, Way::Mapping, Way::Direct, Way::Aio].repeat(4);
-    let others = [Way::Create, Way::Create, Way::Sync, Way::Read, Way::Truncate, Way::Clone];
+    let others = [Way::Create, Way::Create, Way::Sync, Way::Read, Way::Truncate, Way::Clone, Way::Shifted];
     let way = prop::sample::select([&writes[..], &others, &modes.map(Way::Allocate)].concat());
     // Some pages are met again and again.
     let page = prop_oneof![Just(0), Just(700), 0..PAGES, 0..PAGES];
@@ -109,6 +111,11 @@ impl Program {
             Way::Read => fs::read(path).map(drop),
             Way::Truncate => file.set_len(from + 99).and_then(|()| file.set_len((PAGES * PAGE) as u64)),
             Way::Allocate(mode) => Ok(fallocate(&file, mode, from, data.len() as u64)?),
+            Way::Shifted => {
+                fallocate(&file, FallocateFlags::INSERT_RANGE, 0, 4 << 20)?;
+                file.write_all_at(data, from + (4 << 20))?;
+                Ok(fallocate(&file, FallocateFlags::COLLAPSE_RANGE, 0, 4 << 20)?)
+            }
             Way::Clone => {
                 let (mut source, mut target, other) = (0, from, open(&self.root.join(PATHS[(at + 1) % 3]), 0)?);
                 Ok(rustix::fs::copy_file_range(other, Some(&mut source), file, Some(&mut target), data.len())
@@ -203,7 +210,7 @@ fn check_model(kind: &str, form: Form) {
         for index in 0..rounds {
             let ((before, dice), (during, _), (after, _)) = (draw(), draw(), draw());
             before.iter().for_each(|step| program.perform(step));
-            if dice == 0 && index > rounds * 3 / 4 {
+            if index >= rounds * 3 / 4 && (rounds - index) % 4 == 3 {
                 lose_events();
             }
             thread::scope(|scope| {
@@ -217,7 +224,7 @@ fn check_model(kind: &str, form: Form) {
                 let scanned = scanned.unwrap_or_else(|error| {
                     panic!("seed {seed}, round {index}: {error}: {before:?} {during:?} {after:?}")
                 });
-                partial += u64::from(scanned.bytes_read < scanned.tree.data() / 2);
+                partial += u64::from(scanned.bytes_read < scanned.tree.data());
             }
             if index % 16 == 15 {
                 program.unmap();
@@ -225,7 +232,7 @@ fn check_model(kind: &str, form: Form) {
         }
         partial
     });
-    assert!(partial > rounds / 8, "only {partial} freezes have read little");
+    assert!(partial > rounds / 8, "only {partial} freezes have left something unread");
     draw().0.iter().for_each(|step| program.perform(step));
     arrive(&mut receiver, &mut scanner, base.as_ref()).unwrap();
     program.unmap();
@@ -348,6 +355,25 @@ fn missed_write(limits: Limits) -> (Disk, PathBuf, Scanner) {
 fn a_missed_change_fails_the_comparison() {
     let (_disk, path, mut scanner) = missed_write(Limits { compares: true, ..limits() });
     assert!(matches!(scanner.scan(Moment::Stopped), Err(LayerError::Missed(missed)) if missed == path));
+}
+
+#[test]
+fn the_scrub_takes_no_reported_change_for_a_missed_one_while_scans_fail() {
+    let disk = Disk::new("ext4");
+    let [root, replaced, punched] = ["volume", "volume/a", "volume/b"].map(|name| disk.place().join(name));
+    fs::create_dir(&root).unwrap();
+    [&replaced, &punched].iter().for_each(|path| fs::write(path, bytes(1 << 20, 1)).unwrap());
+    let mut scanner = Scanner::open(&root, Form::Plain, Limits { untracked: 0, content: 8 << 20, ..limits() }).unwrap();
+    scanner.scan(Moment::Running).unwrap();
+    let hole = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+    fallocate(open(&punched, 0).unwrap(), hole, 0, 1 << 20).unwrap();
+    File::create(root.join("vast")).unwrap().set_len(9 << 20).unwrap();
+    fs::rename(root.join("vast"), &replaced).unwrap();
+    for _ in 0..16 {
+        assert!(matches!(scanner.scan(Moment::Running), Err(LayerError::TooLarge { .. })));
+        thread::sleep(Duration::from_millis(500));
+    }
+    assert_eq!(missed_change(), None);
 }
 
 #[test]

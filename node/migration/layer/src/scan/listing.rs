@@ -107,8 +107,9 @@ impl Round<'_> {
     /// What a name is, but for the content of files that are not known; nothing for a socket.
     fn look(&self, dir: &OwnedFd, name: &OsStr, path: LayerPath, meta: &Statx) -> Result<Option<Found>, LayerError> {
         let id = Id::of(meta);
-        if !path.is_root() && meta.stx_attributes.contains(StatxAttributes::MOUNT_ROOT) {
-            self.has_mounts.store(true, Ordering::Relaxed);
+        let is_mount = !path.is_root() && meta.stx_attributes.contains(StatxAttributes::MOUNT_ROOT);
+        if is_mount || meta.stx_attributes.contains(StatxAttributes::DAX) {
+            self.has_untracked.store(true, Ordering::Relaxed);
         }
         let is_whiteout = is(meta, FileType::CharacterDevice) && (meta.stx_rdev_major, meta.stx_rdev_minor) == (0, 0);
         let known = self.scanner.index.inodes.get(&id).filter(|known| self.is_unchanged(id, &known.reading, meta));

@@ -7,10 +7,11 @@ use godwit_protocol::Hash;
 
 use super::Scanner;
 use super::index::{Fingerprint, Id};
+use super::layout::Layout;
 use super::tracking::Tracking;
 use crate::files;
 use crate::path::LayerPath;
-use crate::tree::{CELL, Content, Entry, Tree};
+use crate::tree::{CELL, CHUNK, Content, Entry, Tree};
 
 /// One name or chunk is compared for so much time that passes: 4 GB or 100,000 files take about an hour, and 0.3 % of a core.
 const PER_NAME: Duration = Duration::from_millis(5);
@@ -86,7 +87,8 @@ fn next(scanner: &Scanner, (path, cell): &Place) -> Place {
 /// What the index has of a place, if the disk has something else and no event says so.
 fn differs(scanner: &Scanner, tracking: &Tracking, (path, cell): &Place) -> Option<Recorded> {
     let id = *scanner.index.names.get(path).filter(|id| tracking.covers(**id))?;
-    let (known, written) = (scanner.index.inodes.get(&id)?.reading.fingerprint, tracking.written(id));
+    let reading = &scanner.index.inodes.get(&id)?.reading;
+    let (known, written) = (reading.fingerprint, tracking.written(id));
     let Some(cell) = *cell else {
         let meta =
             files::open_beneath(&scanner.root, path.as_path(), rustix::fs::OFlags::PATH).and_then(files::stat_fd);
@@ -98,8 +100,21 @@ fn differs(scanner: &Scanner, tracking: &Tracking, (path, cell): &Place) -> Opti
         return (has_changed && written.is_none() && tracking.is_exact()).then_some(Recorded::Name(id, known));
     };
     let content = content(scanner, path).filter(|_| written.is_none_or(|written| !written.contains(cell)))?;
-    let (hash, bytes) = (content.hash(cell)?, scanner.read(path, content, cell).ok()?);
-    (files::hash(&bytes) != hash).then_some(Recorded::Chunk(id, hash))
+    let file = files::open_regular(&scanner.root, path).ok()?;
+    let (hash, mut buffer) = (content.hash(cell)?, vec![0; CELL]);
+    if files::hash(files::read_cell_uncached(&file, content, cell, &mut buffer).ok()?) == hash {
+        return None;
+    }
+    // The next scan finds these changes without an event for the chunk.
+    let is_explained = match &reading.layout {
+        Some(layout) => {
+            let moved = Layout::of(&file).ok()?.moved_since(layout);
+            moved.iter().any(|bytes| bytes.start < (cell + 1) * CHUNK && cell * CHUNK < bytes.end)
+        }
+        None => written.is_some() || !tracking.is_exact(),
+    };
+    let meta = files::stat_fd(&file).ok()?;
+    (!is_explained && Id::of(&meta) == id && meta.stx_size >= content.size).then_some(Recorded::Chunk(id, hash))
 }
 
 /// The first name in which a tracked tree differs from a full scan.

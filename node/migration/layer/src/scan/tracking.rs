@@ -8,7 +8,7 @@
 //!   has written the file back and then read the range. A scan in a freeze writes nothing back, and keeps all events.
 //! - **Direct writes** are reported as they begin, and kept for [`Limits::quiet`](crate::Limits::quiet). For as long after
 //!   the tracking began, a file that is being written is read whole in each scan.
-//! - **Anything else** changes a file's [layout](super::layout). A small file is read whole after any event.
+//! - **Anything else** changes a file's [layout](super::layout), or has it read whole. A small file is read whole after any event.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::{Duration, Instant};
@@ -115,7 +115,9 @@ impl Tracking {
     ) {
         let (may_last, device) = (|direct: Instant| began.saturating_duration_since(direct) < quiet, self.device);
         // A file that was not read under any of its names is still to be read.
-        let is_left = |id: &Id| index.inodes.contains_key(id) && !files.contains(id);
+        let is_left = |id: &Id| {
+            !files.contains(id) && index.inodes.get(id).is_some_and(|it| it.reading.entry.kind.content().is_some())
+        };
         self.written.retain(|&inode, it| is_left(&Id { device, inode, is_dir: false }) || it.keep_direct(may_last));
         self.unsettled.retain(is_left);
         self.unsettled.extend(busy.into_iter().filter(|_| may_last(self.since)));

@@ -17,6 +17,9 @@ const OF_INODES: u64 = libc::FAN_MODIFY | libc::FAN_ATTRIB;
 const HANDLE_32: u32 = 0x01;
 const HANDLE_64: u32 = 0x81;
 
+/// An event with two handles and the longest name is shorter.
+const EVENT_MAX: usize = 512;
+
 pub struct Names {
     group: File,
     buffer: Vec<u8>,
@@ -51,28 +54,31 @@ impl Names {
 
     /// Reads the events that are queued now. An error means that some are lost.
     pub fn drain(&mut self, touched: &mut Touched) -> io::Result<()> {
+        // The kernel counts the same length for each event. Writers that are faster than this thread must not keep it here.
+        let mut left = rustix::io::ioctl_fionread(&self.group)? / size_of::<libc::fanotify_event_metadata>() as u64;
         let mut is_complete = true;
-        loop {
+        while left > 0 {
             let length = match self.group.read(&mut self.buffer) {
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => 0,
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
                 read => read?,
             };
-            is_complete &= parse(&self.buffer[..length], touched).is_some();
-            // The queue was empty at the end of a read that left room for another event.
-            if length < self.buffer.len() / 2 {
-                return if is_complete { Ok(()) } else { Err(io::ErrorKind::InvalidData.into()) };
-            }
+            let count = parse(&self.buffer[..length], touched);
+            is_complete &= count.is_some();
+            left = left.saturating_sub(count.unwrap_or((length / EVENT_MAX) as u64 + 1));
         }
+        if is_complete { Ok(()) } else { Err(io::ErrorKind::InvalidData.into()) }
     }
 }
 
-/// None for an overflow, or for an event that cannot be understood.
-fn parse(mut events: &[u8], touched: &mut Touched) -> Option<()> {
+/// Returns the number of events. None for an overflow, or for an event that cannot be understood.
+fn parse(mut events: &[u8], touched: &mut Touched) -> Option<u64> {
+    let mut count = 0;
     while !events.is_empty() {
+        count += 1;
         let (length, head) = (u32::from_ne_bytes(field(events, 0)?), u16::from_ne_bytes(field(events, 6)?));
         let event = events.split_off(..length as usize)?;
         let (mask, mut records) = (u64::from_ne_bytes(field(event, 8)?), event.get(usize::from(head)..)?);
-        if mask & libc::FAN_Q_OVERFLOW != 0 {
+        if mask & libc::FAN_Q_OVERFLOW != 0 || touched.is_full() {
             return None;
         }
         while !records.is_empty() {
@@ -95,7 +101,7 @@ fn parse(mut events: &[u8], touched: &mut Touched) -> Option<()> {
             }
         }
     }
-    Some(())
+    Some(count)
 }
 
 fn field<const N: usize>(bytes: &[u8], at: usize) -> Option<[u8; N]> {

@@ -53,7 +53,7 @@ pub fn prove_writes(events: &Subscription, directory: &OwnedFd) -> io::Result<()
     for first in [0, 2 * cell] {
         expect("a direct write", &[first, first + 1], &|| file.write_all_at(aligned, first * CHUNK))?;
     }
-    Ok(())
+    expect("an inserted range", &[3 * cell], &|| Ok(fallocate(&file, FallocateFlags::INSERT_RANGE, 0, CHUNK)?))
 }
 
 /// Proves that a hole which is punched through an overlay is reported for the file in its upper directory.

@@ -48,7 +48,7 @@ struct Tracepoint {
     is_optional: bool,
 }
 
-const TRACEPOINTS: [Tracepoint; 4] = [
+const TRACEPOINTS: [Tracepoint; 6] = [
     Tracepoint {
         name: "writeback/writeback_dirty_folio",
         fields: &["ino", "index"],
@@ -73,14 +73,17 @@ const TRACEPOINTS: [Tracepoint; 4] = [
         is_optional: true,
     },
     // A clone can give a file the blocks that it had before, with other content.
-    Tracepoint {
-        name: "xfs/xfs_reflink_remap_range",
-        fields: &["dest_ino"],
-        filter: None,
-        meaning: Meaning::Whole,
-        is_optional: true,
-    },
+    Tracepoint::of_whole_file("xfs/xfs_reflink_remap_range", &["dest_ino"]),
+    // Inserting a range and collapsing it restores the layout, while the writes between them were reported at other offsets.
+    Tracepoint::of_whole_file("ext4/ext4_insert_range", &["ino"]),
+    Tracepoint::of_whole_file("xfs/xfs_insert_file_space", &["ino"]),
 ];
+
+impl Tracepoint {
+    const fn of_whole_file(name: &'static str, fields: &'static [&'static str]) -> Self {
+        Self { name, fields, filter: None, meaning: Meaning::Whole, is_optional: true }
+    }
+}
 
 /// A tracepoint as this kernel has it.
 struct Layout {
@@ -133,6 +136,7 @@ impl Ranges {
     pub fn drain(&mut self, touched: &mut Touched) -> bool {
         let now = Instant::now();
         let mut add = |sample: &[u8]| {
+            (!touched.is_full()).then_some(())?;
             let id = u16::from_ne_bytes(*sample.first_chunk()?);
             let layout = self.layouts.iter().find(|layout| layout.id == u64::from(id))?;
             let field = |at: usize| Some(u64::from_ne_bytes(*sample.get(layout.offsets[at]..)?.first_chunk()?));

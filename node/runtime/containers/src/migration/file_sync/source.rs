@@ -243,7 +243,7 @@ impl FinalSync {
         tracing::info!(%path, scan_us, all_us = micros(began), read, names, sent.changes, sent.bytes, "files.collected");
         if self.scanner.is_tracked() {
             // Freeing a large tree takes as long as the rest of the freeze.
-            thread::spawn(move || {
+            let _ = thread::Builder::new().spawn(move || {
                 thread::sleep(AFTER_FREEZE);
                 drop((self, scanned));
             });
