@@ -54,17 +54,28 @@ enum Step {
     Large { way: Way, at: usize, page: usize, pages: usize, seed: u8 },
 }
 
+/// Direct writes come last, because their ranges are read again for a while.
+const WAYS: [Way; 15] = [
+    Way::Shifted,
+    Way::Write,
+    Way::Mapping,
+    Way::Allocate(FallocateFlags::ZERO_RANGE),
+    Way::Allocate(FallocateFlags::INSERT_RANGE),
+    Way::Allocate(FallocateFlags::COLLAPSE_RANGE),
+    Way::Allocate(FallocateFlags::PUNCH_HOLE.union(FallocateFlags::KEEP_SIZE)),
+    Way::Allocate(FallocateFlags::empty()),
+    Way::Clone,
+    Way::Truncate,
+    Way::Create,
+    Way::Sync,
+    Way::Read,
+    Way::Direct,
+    Way::Aio,
+];
+
 fn steps() -> impl Strategy<Value = Step> {
-    let modes = [
-        FallocateFlags::empty(),
-        FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE,
-        FallocateFlags::ZERO_RANGE,
-        FallocateFlags::COLLAPSE_RANGE,
-        FallocateFlags::INSERT_RANGE,
-    ];
-    let writes = [Way::Write, Way::Mapping, Way::Direct, Way::Aio].repeat(4);
-    let others = [Way::Create, Way::Create, Way::Sync, Way::Read, Way::Truncate, Way::Clone, Way::Shifted];
-    let way = prop::sample::select([&writes[..], &others, &modes.map(Way::Allocate)].concat());
+    let writes = [Way::Write, Way::Mapping, Way::Direct, Way::Aio].repeat(3);
+    let way = prop::sample::select([&writes[..], &WAYS, &[Way::Create]].concat());
     // Some pages are met again and again.
     let page = prop_oneof![Just(0), Just(700), 0..PAGES, 0..PAGES];
     let large = (way, 0usize..6, page, prop_oneof![Just(1), 1usize..200], any::<u8>());
@@ -206,6 +217,15 @@ fn check_model(kind: &str, form: Form) {
         round(sender, &mut scanner).unwrap();
         assert!(scanner.is_tracked(), "this kernel does not report the changes of {kind}");
         thread::sleep(limits.quiet);
+        round(sender, &mut scanner).unwrap();
+        // First each way by itself, so that no other change has its range read.
+        for (way, seed) in WAYS.into_iter().zip(0..) {
+            let page = if matches!(way, Way::Direct) { 0 } else { 700 - 16 * usize::from(seed) };
+            program.perform(&Step::Large { way, at: 0, page, pages: 80, seed });
+            program.perform(&Step::Large { way: Way::Read, at: 0, page, pages: 1, seed });
+            scanner.scan(Moment::Stopped).unwrap_or_else(|error| panic!("{way:?}: {error}"));
+            round(sender, &mut scanner).unwrap();
+        }
         let mut partial = 0;
         for index in 0..rounds {
             let ((before, dice), (during, _), (after, _)) = (draw(), draw(), draw());
