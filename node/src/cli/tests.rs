@@ -390,7 +390,7 @@ fn a_restart_is_no_remedy_for_a_full_disk() {
         "the disk is full except for its reserve of 1 bytes".to_owned(),
         "the files' data exceeds the 1 bytes available".to_owned(),
         godwit_containers::ErrorKind::DiskFull { path: "/data".into(), needed: 2, free: 1 }.to_string(),
-        std::io::Error::from_raw_os_error(28).to_string(),
+        io::Error::from_raw_os_error(28).to_string(),
     ] {
         assert!(remedy(&cause).starts_with("free disk space"), "{cause}");
     }

@@ -113,8 +113,11 @@ pub async fn show_move(
     is_owner_silent: &AtomicBool,
     out: Out,
 ) -> ! {
+    if out.json {
+        return std::future::pending().await;
+    }
     let mut known = None;
-    while !out.json {
+    loop {
         sleep(INTERVAL).await;
         if known.is_none() {
             let view = api.get::<OfferView>(&["v1", "offers", &offer.to_string()], &[]).await;
@@ -131,14 +134,16 @@ pub async fn show_move(
             }
         }
     }
-    std::future::pending().await
 }
 
 /// Shows the moves from a site, which is this one by default, until `work` ends.
 pub async fn show_moves_from<T>(api: &ApiClient, site: Option<&str>, out: Out, work: impl Future<Output = T>) -> T {
+    if out.json {
+        return work.await;
+    }
     let show = async {
         let (mut source, mut meters) = (None, BTreeMap::new());
-        while !out.json {
+        loop {
             sleep(POLL).await;
             if source.is_none() {
                 source = site_id(api, site).await.ok().flatten();
@@ -153,7 +158,6 @@ pub async fn show_moves_from<T>(api: &ApiClient, site: Option<&str>, out: Out, w
                 meters.entry(offer.offer).or_insert_with(meter).show(&now);
             }
         }
-        std::future::pending().await
     };
     tokio::select! { result = work => result, never = Box::pin(show) => never }
 }
