@@ -10,6 +10,7 @@ pub mod artifacts;
 pub mod baseline;
 pub mod chance;
 pub mod chaos;
+pub mod crowd;
 pub mod damage;
 pub mod events;
 pub mod flash;

@@ -4,14 +4,18 @@ use std::time::Duration;
 
 use anyhow::{Context, Error, Result, anyhow, ensure};
 
+use crate::crowd::Crowd;
 use crate::events::Events;
 use crate::genesis::{self, Settings};
 use crate::inspect;
 use crate::lab::Lab;
 use crate::node::{Node, Place};
 use crate::view::{Container, Offer, Offered, Status};
-use crate::wait::{LONG, until};
-use crate::workload::{self, IMAGE, Workload};
+use crate::wait::{BULK, LONG, until};
+use crate::workload::{self, ECHO_PORT, IMAGE, Workload};
+
+/// The kernel charges a container about 6 KiB for an idle connection.
+const CONNECTIONS_PER_MB: u64 = 128;
 
 /// Nodes that know each other.
 pub struct Mesh {
@@ -20,7 +24,7 @@ pub struct Mesh {
 }
 
 /// A workload to deploy.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Load {
     /// Its name.
     pub name: &'static str,
@@ -32,6 +36,12 @@ pub struct Load {
     pub dirty_mb_s: u64,
     /// What its writable layer holds from the start, in MiB.
     pub layer_mb: u64,
+    /// The size of a file in its layer that gets ten synced writes of 4 KiB a second, in MiB.
+    pub database_mb: u64,
+    /// The number of small files in its layer, which never change.
+    pub files: u64,
+    /// The number of clients that its [echo service](ECHO_PORT) has room for.
+    pub connections: u64,
     /// What it has written to its output before it serves, in MiB.
     pub log_mb: u64,
     /// Whether it takes no notice of SIGTERM.
@@ -48,9 +58,13 @@ impl Load {
     /// A workload that holds this much memory, a quarter of it shared.
     #[must_use]
     pub fn new(name: &'static str, memory_mb: u64) -> Self {
-        let shared_mb = memory_mb / 4;
-        let (dirty_mb_s, layer_mb, log_mb, deaf, sparse) = (0, 0, 0, false, false);
-        Self { name, memory_mb, shared_mb, dirty_mb_s, layer_mb, log_mb, deaf, sparse, cpu_m: 200, options: Vec::new() }
+        Self { name, memory_mb, shared_mb: memory_mb / 4, cpu_m: 200, ..Self::default() }
+    }
+
+    /// The time limit for writing or moving its files.
+    #[must_use]
+    pub const fn time_limit(&self) -> Duration {
+        if self.database_mb > 0 || self.files > 0 { BULK } else { LONG }
     }
 
     /// With another option of `godwit deploy`.
@@ -204,20 +218,29 @@ impl Mesh {
         workload::load_image(node.site())?;
         let (memory, shared) = (load.memory_mb.to_string(), load.shared_mb.to_string());
         // Room for the program, its stacks and its file besides what it holds on purpose.
-        let limit = format!("{}m", load.memory_mb + 32);
+        let limit = format!("{}m", load.memory_mb + 32 + load.connections / CONNECTIONS_PER_MB);
         let cpus = format!("{}.{:03}", load.cpu_m / 1000, load.cpu_m % 1000);
         let mut arguments =
             vec!["deploy", IMAGE, "--name", load.name, "--cpus", &cpus, "--memory", &limit, "--no-wait"];
         arguments.extend(load.options.iter().map(String::as_str));
+        let (ulimit, echo_port) = (Crowd::ulimit(load.connections), ECHO_PORT.to_string());
+        if load.connections > 0 {
+            arguments.extend(["--ulimit", &ulimit]);
+        }
         let (dirty, layer, log) = (load.dirty_mb_s.to_string(), load.layer_mb.to_string(), load.log_mb.to_string());
         arguments.extend(["--", "--memory-mb", &memory, "--shared-mb", &shared, "--dirty-mb-per-s", &dirty]);
         arguments.extend(["--layer-mb", &layer, "--log-mb", &log]);
+        let (database, files) = (load.database_mb.to_string(), load.files.to_string());
+        arguments.extend(["--database-mb", &database, "--files", &files]);
+        if load.connections > 0 {
+            arguments.extend(["--echo-port", &echo_port]);
+        }
         arguments.extend(load.deaf.then_some("--deaf"));
         arguments.extend(load.sparse.then_some("--sparse"));
         node.say(&arguments).map_err(|why| self.explained(why))?;
         let container = self.until("the deployed container is in the ledger", LONG, |_| node.container(load.name))?;
         let workload = Workload::at(gateway.site(), &container.address)?;
-        self.until("the workload answers", LONG, |_| workload.count())?;
+        self.until("the workload answers", load.time_limit(), |_| workload.count())?;
         Ok((container, workload))
     }
 
@@ -272,7 +295,15 @@ impl Mesh {
     /// # Errors
     /// When it has not.
     pub fn ended(&self, node: &Node, offer: &str) -> Result<Offer> {
-        self.until("the offer ends", LONG, |_| {
+        self.ended_within(node, offer, LONG)
+    }
+
+    /// As [`Mesh::ended`], with another time limit.
+    ///
+    /// # Errors
+    /// When it has not ended by then.
+    pub fn ended_within(&self, node: &Node, offer: &str, limit: Duration) -> Result<Offer> {
+        self.until("the offer ends", limit, |_| {
             let offer = node.offer(offer)?;
             ensure!(offer.is_over(), "{offer:?}");
             Ok(offer)

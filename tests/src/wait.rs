@@ -8,6 +8,9 @@ use anyhow::{Result, bail};
 /// For what takes a healthy mesh seconds on a busy machine. It bounds a hang; it asserts no speed.
 pub const LONG: Duration = Duration::from_secs(120);
 
+/// As [`LONG`], for writing or moving gigabytes, or hundreds of thousands of files.
+pub const BULK: Duration = Duration::from_mins(25);
+
 /// A wait that is worth a line in the test's output.
 const NOTABLE: Duration = Duration::from_secs(1);
 

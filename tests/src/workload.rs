@@ -20,6 +20,9 @@ use crate::wait::LONG;
 /// The image's reference.
 pub const IMAGE: &str = "godwit-workload:latest";
 
+/// The port of its echo service, which it has if [`Load::connections`](crate::mesh::Load::connections) is not 0.
+pub const ECHO_PORT: u16 = 8082;
+
 /// How long its numbered lines are, in bytes, and how many it writes for a MiB.
 const NUMBERED: (usize, u64) = (127, 8192);
 

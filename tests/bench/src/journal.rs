@@ -62,6 +62,8 @@ pub struct Run {
     pub dip_after: Option<f64>,
     /// What it did write, before the move.
     pub dirty_mb_s: Option<f64>,
+    /// What the owner's daemon and its children used to protect it, in per cent of a core.
+    pub owner_cpu_percent: Option<f64>,
     /// Parts of the standstill as the mesh measured them.
     pub spans_ms: BTreeMap<String, u64>,
     /// Parts of the total, by the step of the ledger that each ends with.

@@ -10,12 +10,12 @@ use anyhow::{Context, bail, ensure};
 use crate::load::Load;
 
 pub const USAGE: &str = "\
-workload [--memory-mb N] [--shared-mb N] [--dirty-mb-per-s N] [--threads T] [--port 8080] [--file /data/journal] [--fsync] [--layer-mb N] [--log-mb N] [--deaf] [--sparse]
+workload [--memory-mb N] [--shared-mb N] [--dirty-mb-per-s N] [--threads T] [--port 8080] [--file /data/journal] [--fsync] [--layer-mb N] [--log-mb N] [--deaf] [--sparse] [--database-mb N] [--files N] [--echo-port PORT]
 workload record [--port 8080] [--file /data/values] [--fsync]     appends the numbers that clients send to a list, and is idle otherwise
 workload probe ADDR:PORT [--seconds N] [--json]     keeps one connection to the line service; SIGTERM ends it early (N = 0: only that)
 workload http ADDR:PORT PATH [--method GET] [--seconds N]     prints the body; N is the longest silence borne
 workload load ADDR:PORT [--anew] [--every-ms 2] [--json]     asks for / again and again, over one connection or over a new one each, until SIGTERM
-MB are MiB. So much of --memory-mb is --shared-mb, as processes share it. --layer-mb writes files beside the journal's and --log-mb lines to its output, once, before it serves. With --deaf only SIGKILL ends it. With --sparse a write changes one word of its page. ADDR is a number, not a name.";
+MB are MiB. So much of --memory-mb is --shared-mb, as processes share it. --layer-mb writes files beside the journal's and --log-mb lines to its output, once, before it serves. With --deaf only SIGKILL ends it. With --sparse a write changes one word of its page. --database-mb writes one file, and then changes and syncs ten random blocks of it a second. --files writes small files once. --echo-port serves any number of connections on one thread. ADDR is a number, not a name.";
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum Command {
@@ -64,6 +64,11 @@ pub struct Serve {
     pub deaf: bool,
     /// Whether a write changes only one word of its page.
     pub sparse: bool,
+    /// The size of a file beside the journal that gets ten synced writes a second.
+    pub database_mb: u64,
+    /// The number of small files beside the journal, which never change.
+    pub files: u64,
+    pub echo_port: Option<u16>,
 }
 
 impl Default for Serve {
@@ -81,6 +86,9 @@ impl Default for Serve {
             log_mb: 0,
             deaf: false,
             sparse: false,
+            database_mb: 0,
+            files: 0,
+            echo_port: None,
         }
     }
 }
@@ -115,6 +123,9 @@ fn parse_serve(mut arguments: impl Iterator<Item = String>) -> anyhow::Result<Co
             "--log-mb" => serve.log_mb = value(&name, &mut arguments)?,
             "--deaf" => serve.deaf = true,
             "--sparse" => serve.sparse = true,
+            "--database-mb" => serve.database_mb = value(&name, &mut arguments)?,
+            "--files" => serve.files = value(&name, &mut arguments)?,
+            "--echo-port" => serve.echo_port = Some(value(&name, &mut arguments)?),
             _ => bail!("unknown argument {name}"),
         }
     }
@@ -123,6 +134,7 @@ fn parse_serve(mut arguments: impl Iterator<Item = String>) -> anyhow::Result<Co
     ensure!(serve.shared_mb <= serve.memory_mb, "--shared-mb is above --memory-mb");
     ensure!(serve.dirty_mb_per_s <= 1 << 20, "--dirty-mb-per-s is above 1048576");
     ensure!(serve.layer_mb <= 1 << 20, "--layer-mb is above 1048576");
+    ensure!(serve.database_mb <= 1 << 20, "--database-mb is above 1048576");
     ensure!(serve.log_mb <= 1 << 20, "--log-mb is above 1048576");
     ensure!((1..=256).contains(&serve.threads), "--threads is not within 1..=256");
     ensure!(serve.port < u16::MAX, "--port leaves no room for the port after it");
@@ -218,7 +230,7 @@ mod tests {
             layer_mb: 7,
             log_mb: 2,
             deaf: true,
-            sparse: false,
+            ..Serve::default()
         };
         assert_eq!(parse_line(line).unwrap(), Command::Serve(expected));
         let address = "10.0.0.2:8081".parse().unwrap();

@@ -7,6 +7,7 @@
 mod accept;
 mod arguments;
 mod churn;
+mod echo;
 mod gaps;
 mod http;
 mod journal;
@@ -40,6 +41,7 @@ use service::{Service, lock};
 
 const TICK: Duration = Duration::from_millis(1);
 const JOURNAL_EVERY: Duration = Duration::from_millis(100);
+const DATABASE_EVERY: Duration = Duration::from_millis(100);
 const LOG_EVERY: Duration = Duration::from_secs(1);
 
 /// Of 128 bytes each.
@@ -95,6 +97,18 @@ fn serve(options: &Serve) -> anyhow::Result<ExitCode> {
     if let (Some(dir), 1..) = (options.file.parent(), options.layer_mb) {
         layer::fill(&dir.join("layer"), options.layer_mb, instance)?;
     }
+    if options.files > 0 {
+        layer::scatter(&options.file.with_file_name("files"), options.files)?;
+    }
+    if options.database_mb > 0 {
+        let database =
+            layer::Database::create(&options.file.with_file_name("database"), options.database_mb, instance)?;
+        every(DATABASE_EVERY, database, |database| database.change().expect("write to the database"));
+    }
+    if let Some(port) = options.echo_port {
+        let listener = bind(port)?;
+        thread::spawn(move || echo::serve(&listener).expect("serve the echo port"));
+    }
     talk(options.log_mb);
     let (http, lines) = listen(options.port)?;
     let port = http.local_addr().context("own address")?.port();
@@ -132,8 +146,7 @@ fn record(file: &Path, port: u16, fsync: bool) -> anyhow::Result<ExitCode> {
     let signals = block_signals()?;
     end_process_on_panic();
     let recorder = Mutex::new(Recorder::open(file, RandomState::new().hash_one(0), fsync)?);
-    let listener =
-        TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).with_context(|| format!("listen on port {port}"))?;
+    let listener = bind(port)?;
     thread::spawn(move || accept::forever(&listener, move |stream| drop(recorder::serve(&stream, &recorder))));
     signals.wait().context("wait for a signal")?;
     Ok(ExitCode::SUCCESS)
@@ -182,10 +195,12 @@ fn say(line: &str) {
     let _ = writeln!(std::io::stdout(), "{line}");
 }
 
+fn bind(port: u16) -> anyhow::Result<TcpListener> {
+    TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).with_context(|| format!("listen on port {port}"))
+}
+
 /// Binds `port` and the one after it; with 0 any two that are free and follow each other.
 fn listen(port: u16) -> anyhow::Result<(TcpListener, TcpListener)> {
-    let bind =
-        |port| TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).with_context(|| format!("listen on port {port}"));
     let mut attempts = if port == 0 { 16 } else { 1 };
     loop {
         attempts -= 1;

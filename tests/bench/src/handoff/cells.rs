@@ -24,6 +24,8 @@ pub struct Cell {
 #[derive(Clone, Copy, Debug)]
 pub enum Subject {
     Godwit(Conditions),
+    /// The checkpoints of a protected container that stays where it is.
+    Checkpoints(Conditions),
     /// One under load, and how the table calls it.
     Application(&'static str, &'static Recipe, Link),
     /// The first move of an application's image over the lossy link, with a container that has no state.
@@ -49,6 +51,7 @@ pub struct Conditions {
     pub layer_mb: u64,
     /// MiB that it has written to its output by then.
     pub log_mb: u64,
+    pub size: Option<Size>,
     pub link: Link,
     pub engine: Engine,
     /// Containers that move at the same time.
@@ -57,6 +60,17 @@ pub struct Conditions {
     pub dead_validators: usize,
     /// With `--on-site-loss resume`, and so in the mode `pre-copy`.
     pub is_protected: bool,
+}
+
+/// What makes a container large, other than its memory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Size {
+    /// A file of this many GiB, with ten synced writes of 4 KiB a second at random places.
+    DatabaseGb(u64),
+    /// Small files that do not change.
+    Files(u64),
+    /// Idle connections.
+    Connections(u64),
 }
 
 /// Between any two sites.
@@ -98,6 +112,7 @@ const BASE: Conditions = Conditions {
     is_sparse: false,
     layer_mb: 0,
     log_mb: 0,
+    size: None,
     link: Link::Near,
     engine: Engine::Docker,
     at_once: 1,
@@ -109,6 +124,12 @@ const LOSSY: Conditions = Conditions { mb: 32, link: Link::Lossy, ..BASE };
 
 /// A move on the lossy link takes a quarter of a minute, and varies little.
 const LOSSY_RUNS: usize = 3;
+
+const DATABASE: Conditions = Conditions { size: Some(Size::DatabaseGb(4)), ..BASE };
+const FILES: Conditions = Conditions { size: Some(Size::Files(200_000)), ..BASE };
+
+/// A move of gigabytes takes a minute or more.
+const SIZE_RUNS: usize = 3;
 
 /// A median of fewer says little.
 const RUNS: usize = 10;
@@ -131,6 +152,10 @@ pub fn all() -> Vec<Cell> {
         ("writing-1000", Conditions { dirty_mb_s: 1000, ..BASE }, RUNS, false),
         ("layer-256", Conditions { layer_mb: 256, ..BASE }, RUNS, false),
         ("log-16", Conditions { log_mb: 16, ..BASE }, RUNS, false),
+        ("file-4g", DATABASE, SIZE_RUNS, false),
+        ("files-200k", FILES, SIZE_RUNS, false),
+        ("connections-1k", Conditions { size: Some(Size::Connections(1000)), ..BASE }, SIZE_RUNS, false),
+        ("connections-10k", Conditions { size: Some(Size::Connections(10_000)), ..BASE }, SIZE_RUNS, false),
         ("protected", Conditions { is_protected: true, ..BASE }, RUNS, true),
         ("validator-dead", Conditions { dead_validators: 1, ..BASE }, MANY, true),
         ("far", Conditions { link: Link::Far, ..BASE }, RUNS, false),
@@ -181,16 +206,27 @@ pub fn all() -> Vec<Cell> {
             Cell { name, subject: Subject::Other(method, mb), runs: if quick { FLOOR_RUNS } else { RUNS }, quick }
         })
     });
+    let checkpoints = [("idle", BASE), ("file-4g", DATABASE), ("files-200k", FILES)].map(|(name, conditions)| Cell {
+        name: format!("checkpoints-{name}"),
+        subject: Subject::Checkpoints(Conditions { is_protected: true, ..conditions }),
+        runs: SIZE_RUNS,
+        quick: false,
+    });
     let drain = Cell { name: "drain-60".to_owned(), subject: Subject::Drain(60), runs: 1, quick: true };
     let plain =
         Cell { name: PLAIN_TCP.to_owned(), subject: Subject::PlainTcp(LOSSY.mb), runs: LOSSY_RUNS, quick: true };
     let mut godwit = Vec::from(godwit);
     // On the mesh of the cell before it.
     godwit.insert(godwit.iter().position(|cell| cell.name == "lossy").map_or(0, |at| at + 1), plain);
-    godwit.into_iter().chain(applications).chain([drain]).chain(lossy).chain(others).collect()
+    godwit.into_iter().chain(applications).chain(checkpoints).chain([drain]).chain(lossy).chain(others).collect()
 }
 
 impl Cell {
+    /// Whether the table of sizes compares it with the cell `base`.
+    pub fn is_of_size(&self) -> bool {
+        matches!(self.subject, Subject::Checkpoints(_) | Subject::Godwit(Conditions { size: Some(_), .. }))
+    }
+
     /// With fewer runs, as `--quick` does.
     pub fn shortened(self) -> Self {
         let most = match self.subject {
@@ -233,6 +269,7 @@ mod tests {
                 it.dirty_mb_s == base.dirty_mb_s,
                 it.layer_mb == base.layer_mb,
                 it.log_mb == base.log_mb,
+                it.size == base.size,
                 it.link == base.link,
                 it.at_once == base.at_once,
                 it.is_protected == base.is_protected,

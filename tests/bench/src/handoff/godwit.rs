@@ -5,15 +5,16 @@ use std::thread;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, ensure};
+use godwit_tests::crowd::Crowd;
 use godwit_tests::kubernetes::mobile_pod;
 use godwit_tests::lab::Engine;
 use godwit_tests::mesh::Load;
 use godwit_tests::view::{Gaps, Offer, SiteLine, Timeline};
 use godwit_tests::wait::LONG;
-use godwit_tests::workload::{Asking, Probe};
+use godwit_tests::workload::{Asking, ECHO_PORT, Probe};
 use godwit_tests::{Mesh, Node, Workload, inspect};
 
-use super::cells::{Cell, Conditions};
+use super::cells::{Cell, Conditions, Size};
 use super::dip::dip;
 use crate::journal::Run;
 
@@ -32,6 +33,9 @@ const NAMES: [&str; 4] = ["a", "b", "c", "d"];
 /// Neither source nor target, nor the site over which clients come.
 const DEAD: usize = 3;
 
+/// What each idle client sends between two moves, to see that its connection holds.
+const PING: &[u8] = b"ping";
+
 const PAGE_BYTES: f64 = 4096.0;
 const MIB: f64 = 1_048_576.0;
 
@@ -45,6 +49,8 @@ pub fn measure(
 ) -> Result<()> {
     let names = &NAMES[..conditions.at_once];
     let workloads = names.iter().map(|name| deploy(mesh, name, conditions)).collect::<Result<Vec<_>>>()?;
+    let first = load(names[0], conditions);
+    let mut crowd = (first.connections > 0).then(|| connect(mesh, &first)).transpose()?;
     if conditions.dead_validators > 0 {
         mesh.node(DEAD).kill()?;
         mesh.until("source and target know that it is down", LONG, |mesh| {
@@ -62,9 +68,11 @@ pub fn measure(
         if conditions.is_protected {
             mesh.fresh_standby(mesh.node(from), names[0])?;
         }
-        for run in move_all(mesh, cell, names, &workloads, (mesh.node(from), mesh.node(to)))? {
-            keep(run)?;
+        let runs = move_all(mesh, cell, names, &workloads, (mesh.node(from), mesh.node(to)), first.time_limit())?;
+        if let Some(crowd) = &mut crowd {
+            crowd.ask(PING, PING)?;
         }
+        runs.into_iter().try_for_each(&mut keep)?;
     }
     if conditions.dead_validators > 0 {
         mesh.node(DEAD).start()?;
@@ -76,17 +84,34 @@ pub fn measure(
     remove(mesh, names)
 }
 
-fn deploy(mesh: &Mesh, name: &'static str, conditions: &Conditions) -> Result<Workload> {
+/// The workload that meets these conditions.
+pub fn load(name: &'static str, conditions: &Conditions) -> Load {
     let Conditions { mb, dirty_mb_s, layer_mb, log_mb, .. } = *conditions;
     let idle = Load::new(name, mb);
     // Writing a GiB takes less than a second of a processor.
     let sparse = conditions.is_sparse;
     let load = Load { shared_mb: 0, dirty_mb_s, sparse, layer_mb, log_mb, cpu_m: idle.cpu_m + dirty_mb_s, ..idle };
+    // With a fifth of a processor, writing these files would take minutes.
+    let load = match conditions.size {
+        Some(Size::DatabaseGb(gb)) => Load { database_mb: gb * 1024, cpu_m: 1000, ..load },
+        Some(Size::Files(files)) => Load { files, cpu_m: 1000, ..load },
+        Some(Size::Connections(connections)) => Load { connections, ..load },
+        None => load,
+    };
+    if conditions.is_protected { load.with("--on-site-loss", "resume") } else { load }
+}
+
+fn deploy(mesh: &Mesh, name: &'static str, conditions: &Conditions) -> Result<Workload> {
+    let load = load(name, conditions);
     if conditions.engine == Engine::Kubernetes {
         return mesh.apply_workload(mesh.node(1), mesh.node(4), &mobile_pod(&load));
     }
-    let load = if conditions.is_protected { load.with("--on-site-loss", "resume") } else { load };
     mesh.deploy(mesh.node(1), mesh.node(4), &load).map(|(_, workload)| workload)
+}
+
+fn connect(mesh: &Mesh, load: &Load) -> Result<Crowd> {
+    let address = mesh.node(1).container(load.name)?.address;
+    Crowd::connect(mesh.node(1).site().lab(), (&address, ECHO_PORT), load.connections, PING, PING)
 }
 
 /// What looks on while one container moves.
@@ -105,6 +130,7 @@ fn move_all(
     names: &[&str],
     workloads: &[Workload],
     (source, target): (&Node, &Node),
+    time_limit: Duration,
 ) -> Result<Vec<Run>> {
     let watched = watch(workloads)?;
     workloads.iter().try_for_each(Workload::reset)?;
@@ -112,7 +138,7 @@ fn move_all(
     let offers = names.iter().map(|name| mesh.offer(source, name, Some(&target.name))).collect::<Result<Vec<_>>>()?;
     let mut predictions = Vec::new();
     for offer in &offers {
-        let offer = mesh.ended(source, &offer.offer)?;
+        let offer = mesh.ended_within(source, &offer.offer, time_limit)?;
         ensure!(offer.winner_name.as_deref() == Some(&target.name) && offer.state == "done", "{offer:?}");
         predictions.push(predicted_ms(source, &offer)?);
     }

@@ -6,6 +6,7 @@
 
 mod applications;
 mod cells;
+mod checkpoints;
 mod dip;
 mod drain;
 mod godwit;
@@ -52,10 +53,12 @@ pub fn cells(wish: &Wish) -> Result<Vec<Cell>> {
         let names: Vec<&str> = all.iter().map(|cell| cell.name.as_str()).collect();
         bail!("no cell is called {unknown}; there are: {}", names.join(", "));
     }
+    // These downtimes are given as ratios to that of `base` in the same run.
+    let needs_base =
+        all.iter().any(|cell| wish.only.contains(&cell.name) && (cell.name == "kubernetes" || cell.is_of_size()));
     let wished = |cell: &Cell| match wish.only.as_slice() {
         [] => cell.quick || !wish.quick,
-        // A Pod's downtime is given in times Docker's in the same run.
-        only => only.contains(&cell.name) || (cell.name == "base" && only.iter().any(|name| name == "kubernetes")),
+        only => only.contains(&cell.name) || (cell.name == "base" && needs_base),
     };
     let cells = all.into_iter().filter(wished);
     let cells = cells.map(|cell| {
@@ -109,6 +112,9 @@ fn fill(cell: &Cell, missing: usize, stage: &mut Stage, journal: &mut Journal) -
         Subject::Godwit(conditions) => {
             let mesh = stage.mesh(conditions.link, conditions.engine)?;
             godwit::measure(mesh, cell, conditions, missing, |run| journal.keep(Line::Run(run)))
+        }
+        Subject::Checkpoints(conditions) => {
+            checkpoints::measure(stage.near()?, cell, conditions, missing, |run| journal.keep(Line::Run(run)))
         }
         Subject::Application(_, recipe, link) => {
             let mesh = stage.mesh(*link, Engine::Docker)?;
@@ -208,6 +214,12 @@ mod tests {
         let order: Vec<(&str, usize)> = order.iter().map(|cell| (cell.name.as_str(), cell.runs)).collect();
         let floor = |runs| (ratios::FLOOR, runs);
         assert_eq!(order, [("base", 6), floor(3), ("far", 6), ("postgresql", 6), floor(6), floor(6)]);
+    }
+
+    #[test]
+    fn a_size_is_measured_with_the_base() {
+        let wish = Wish { only: vec!["checkpoints-file-4g".to_owned()], ..Wish::default() };
+        assert_eq!(names(&wish), [("base".to_owned(), 10), ("checkpoints-file-4g".to_owned(), 3)]);
     }
 
     #[test]

@@ -7,7 +7,7 @@ use std::path::Path;
 use anyhow::{Context, Result, bail};
 use godwit_tests::lab::Engine;
 
-use super::cells::{self, Cell, Conditions, Link, Subject};
+use super::cells::{self, Cell, Conditions, Link, Size, Subject};
 use super::godwit::STEPS;
 use crate::journal::{Journal, Run};
 use crate::report::Figures;
@@ -32,6 +32,7 @@ pub fn tables(journal: &Journal) -> String {
         let _ = writeln!(text, "{}", session.line());
     }
     godwit(&rows, &mut text);
+    sizes(&rows, &mut text);
     parts("of the downtime, ms", &SPANS, |run| &run.spans_ms, &rows, &mut text);
     parts("of the total, ms, until", &STEPS, |run| &run.steps_ms, &rows, &mut text);
     others(&rows, &mut text);
@@ -47,7 +48,9 @@ fn godwit(rows: &[(&Cell, Vec<&Run>)], text: &mut String) {
         Subject::Godwit(conditions) => Some(row(&label(&conditions, runs), runs)),
         Subject::Application(label, _, Link::Lossy) => Some(row(&format!("{label}, the lossy link"), runs)),
         Subject::Application(label, ..) => Some(row(label, runs)),
-        Subject::Drain(_) | Subject::Image(_) | Subject::PlainTcp(_) | Subject::Other(..) => None,
+        Subject::Checkpoints(_) | Subject::Drain(_) | Subject::Image(_) | Subject::PlainTcp(_) | Subject::Other(..) => {
+            None
+        }
     };
     let lines: Vec<String> = rows.iter().filter_map(of_godwit).collect();
     if lines.is_empty() {
@@ -86,6 +89,7 @@ fn label(conditions: &Conditions, runs: &[&Run]) -> String {
         is_sparse,
         layer_mb,
         log_mb,
+        size,
         link,
         engine,
         at_once,
@@ -109,6 +113,12 @@ fn label(conditions: &Conditions, runs: &[&Run]) -> String {
     if log_mb > 0 {
         let _ = write!(label, ", {log_mb} MB of output before");
     }
+    match size {
+        Some(Size::DatabaseGb(gb)) => label += &format!(", a file of {gb} GB with ten synced writes a second"),
+        Some(Size::Files(count)) => label += &format!(", {count} unchanged files"),
+        Some(Size::Connections(count)) => label += &format!(", {count} open connections"),
+        None => {}
+    }
     match link {
         Link::Near => {}
         Link::Far => label += ", 100 Mbit/s, a round trip of 20 ms",
@@ -126,6 +136,33 @@ fn label(conditions: &Conditions, runs: &[&Run]) -> String {
         let _ = write!(label, ", {at_once} at once");
     }
     label
+}
+
+/// The freezes of large containers, as ratios to the idle container's downtime.
+fn sizes(rows: &[(&Cell, Vec<&Run>)], text: &mut String) {
+    let downtime_ms = |runs: &[&Run]| figures(runs, |run| Some(run.downtime_ms)).map(|figures| figures.p50);
+    let base_ms = rows.iter().find(|(cell, _)| cell.name == "base").and_then(|(_, runs)| downtime_ms(runs));
+    let decimal = |value: Option<f64>| value.map_or_else(|| "–".to_owned(), |value| format!("{value:.1}"));
+    let mut head = "\n| size | frozen for | ms | to the base's downtime | moved, MB | owner's CPU, % of a core | n |\n\
+        | --- | --- | --- | --- | --- | --- | --- |\n";
+    for (cell, runs) in rows.iter().filter(|(cell, _)| cell.is_of_size()) {
+        let (conditions, occasion) = match &cell.subject {
+            Subject::Godwit(conditions) => (conditions, "a move"),
+            Subject::Checkpoints(conditions) => (conditions, "each checkpoint"),
+            _ => continue,
+        };
+        let _ = writeln!(
+            text,
+            "{}| {} | {occasion} | {} | {} | {} | {} | {} |",
+            std::mem::take(&mut head),
+            label(conditions, runs),
+            spread(runs, |run| Some(run.downtime_ms)),
+            decimal(downtime_ms(runs).zip(base_ms).map(|(ms, base_ms)| ms / base_ms)),
+            moved(runs),
+            decimal(figures(runs, |run| run.owner_cpu_percent).map(|figures| figures.p50)),
+            runs.len()
+        );
+    }
 }
 
 /// What a time is made of, for the cells that say so.
