@@ -55,7 +55,7 @@ pub struct Recipe {
 }
 
 /// A tool that loads an application until it is asked for its report.
-#[derive(Debug)]
+#[derive(Clone, Copy, Debug)]
 pub struct Loading {
     /// The tool.
     pub command: fn(&Application) -> Command,
