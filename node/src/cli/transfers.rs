@@ -114,7 +114,7 @@ pub async fn show_move(
     out: Out,
 ) -> ! {
     if out.json {
-        return std::future::pending().await;
+        std::future::pending::<()>().await;
     }
     let mut known = None;
     loop {
