@@ -21,6 +21,7 @@ mod scheduling;
 mod segments;
 mod services;
 mod shared;
+mod shares;
 mod sockets;
 mod sqlite;
 mod terms;

@@ -20,6 +20,7 @@ const LOG: &str = "dump.log";
 const LAZY_PAGES: &str = "mem[lazy]";
 const FORKED_PAGES: &str = "mem[forked]";
 const VERIFIED_ROOT: &str = "validation[root]";
+const SOCKET_BUNDLE: &str = "tcp[bundle]";
 
 /// The beginning of the external resource that names the directory of the tasks' supervisor. CRIU ignores it.
 const SUPERVISOR: &str = "supervisor[]:";
@@ -52,6 +53,11 @@ impl Dump {
     /// Borrows the tasks from the baseline supervisor with this directory, for as long as they are frozen.
     pub fn borrow_from(&mut self, supervisor: &Path) {
         self.external.push(format!("{SUPERVISOR}{}", supervisor.display()));
+    }
+
+    /// Has CRIU write the [bundle of connections](super::socket_bundle) itself, if the terms allow one.
+    pub fn bundle_sockets(&mut self, terms: Terms) {
+        self.external.extend(terms.bundles_sockets.then(|| SOCKET_BUNDLE.to_owned()));
     }
 
     /// Names the pages of libraries that a task shares with its parent, if the terms allow that, and does not copy them.

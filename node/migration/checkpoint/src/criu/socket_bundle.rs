@@ -2,7 +2,7 @@
 //!
 //! CRIU writes a `tcp-stream-ID.img` of some hundred bytes for each connection. A transfer has a round trip, a hash and a sync for each
 //! file, and a manifest lists only 4,096. `godwit-tcp-streams` has for each image its hexadecimal ID as a number, its length (u32 each,
-//! little-endian), and its bytes.
+//! little-endian), and its bytes. Godwit's CRIU writes that file itself on request, and [`pack`] then finds nothing to do.
 
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};

@@ -17,7 +17,7 @@ use super::scheduling::Scheduling;
 use super::services::Services;
 use super::sqlite::{Databases, Key};
 use super::timerfd::Timer;
-use super::{Error, Obstacle, Terms, segments, sockets, threads};
+use super::{Error, Obstacle, Terms, segments, shares, sockets, threads};
 use crate::criu::{Tree, inner_pid};
 use crate::pages::image::check_mapped;
 
@@ -73,9 +73,10 @@ impl Carried {
             if tree.pids().next() == Some(pid) {
                 state.removed_segments = segments::removed(pid).map_err(unreadable)?;
             }
-            for one in all.iter().filter(|one| one.is_timer() || seen.insert(one.target.clone())) {
-                let repairs = Repair::all_of(one, &mut sockets).map_err(unreadable)?;
-                state.descriptors.extend(repairs.into_iter().map(|repair| (one.number, repair)));
+            let unseen: Vec<_> = all.iter().filter(|one| one.is_timer() || seen.insert(one.target.clone())).collect();
+            let repairs = shares::map(&unseen, &mut sockets, |sockets, one| Repair::all_of(one, sockets));
+            for (one, repairs) in unseen.iter().zip(repairs) {
+                state.descriptors.extend(repairs.map_err(unreadable)?.into_iter().map(|repair| (one.number, repair)));
             }
             let keys = databases.keys_of(pid, &all)?;
             state.descriptors.extend(keys.into_iter().map(|(number, key)| (number, Repair::Database(key))));
@@ -137,10 +138,15 @@ impl Carried {
             let Some((&inner, state)) = inner_pid(pid).ok().and_then(|inner| self.0.get_key_value(&inner)) else {
                 continue;
             };
-            for (number, repair) in &state.descriptors {
+            let apply = |(number, repair): &(i32, Repair)| {
                 let repaired = Descriptor::find(pid, process, *number).and_then(|descriptor| repair.apply(&descriptor));
-                repaired.map_err(|cause| Error { what: format!("repair descriptor {number}"), pid: inner, cause })?;
-            }
+                repaired.map_err(|cause| Error { what: format!("repair descriptor {number}"), pid: inner, cause })
+            };
+            // The repairs of databases share the process's memory, so they run one after the other.
+            let (databases, others): (Vec<_>, Vec<_>) =
+                state.descriptors.iter().partition(|(_, repair)| matches!(repair, Repair::Database(_)));
+            shares::map(&others, &mut (), |(), one| apply(one)).into_iter().collect::<Result<(), _>>()?;
+            databases.into_iter().try_for_each(apply)?;
             let failed = |what: &str, cause| Error { what: what.to_owned(), pid: inner, cause };
             if let Some(services) = &state.services {
                 services.repair(tree, pid).map_err(|cause| failed("repair the services", cause))?;

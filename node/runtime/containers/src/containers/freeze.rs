@@ -185,6 +185,7 @@ impl Freeze<'_> {
             dump.external.extend(synced);
             dump.trust_root();
             dump.name_forked_pages(terms);
+            dump.bundle_sockets(terms);
             let tree = Tree::of(init.pid)?;
             let (backlogs, inotify) = (UnixBacklogs::of(&tree), InotifyQueues::of(&tree));
             let rehearsal = Rehearsal::prepare(&bundle, init, terms, run)?;

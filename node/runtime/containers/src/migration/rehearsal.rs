@@ -4,6 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use godwit_checkpoint::criu::socket_bundle;
 use godwit_checkpoint::inventory::{Obstacle, ObstacleKind, Remedy, Terms};
 use godwit_options::capability_bits;
 use godwit_verify::Fresh;
@@ -38,6 +39,8 @@ impl Rehearsal {
     /// Verifies the images of the frozen container. Blocks.
     pub fn check(&self, images: &Path) -> Result<(), ErrorKind> {
         let began = Instant::now();
+        // The verifier reads the files that the target's CRIU will read.
+        socket_bundle::unpack(images).map_err(ErrorKind::io("unpack the connections in", images))?;
         match godwit_verify::verify(images, &self.fresh) {
             Ok(_) => tracing::debug!(took = ?began.elapsed(), "containers.verified"),
             Err(refusal) if self.is_enforced => {
