@@ -5,8 +5,8 @@ use anyhow::{Result, ensure};
 use crate::application::Client;
 use crate::lab::Lab;
 
-/// For each line `QUESTION:ANSWER`, in hexadecimal, prints how many clients got the answer. The first line connects them one after
-/// the other, which never overflows the server's backlog.
+/// For each line `QUESTION:ANSWER`, in hexadecimal, prints how many clients got the answer. The first line connects them.
+/// They ask in groups that fit into Mosquitto's backlog of 100.
 const CLIENTS: &str = r#"
 import resource, socket, sys
 address, port, count = sys.argv[1], int(sys.argv[2]), int(sys.argv[3])
@@ -15,13 +15,14 @@ clients = []
 for line in sys.stdin:
     question, answer = map(bytes.fromhex, line.split(":"))
     answered = 0
-    for number in range(count):
-        if number == len(clients):
+    for first in range(0, count, 64):
+        while len(clients) < min(first + 64, count):
             connection = socket.create_connection((address, port), 120)
             clients.append((connection, connection.makefile("rb", 64)))
-        connection, reader = clients[number]
-        connection.sendall(question)
-        answered += reader.read(len(answer)) == answer
+        group = clients[first : first + 64]
+        for connection, _ in group:
+            connection.sendall(question)
+        answered += sum(reader.read(len(answer)) == answer for _, reader in group)
     print(answered, flush=True)
 "#;
 
