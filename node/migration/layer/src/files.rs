@@ -192,6 +192,11 @@ pub fn fill_holes(content: &Content, cell: u64, data: &[u8]) -> Option<Vec<u8>> 
     Pages::ALL.scatter(content, cell, data, &mut bytes).map(|()| bytes)
 }
 
+/// Has the disk begin to read a chunk, so that a freeze waits for all its chunks at once.
+pub fn prefetch(file: &File, cell: u64) {
+    let _ = fadvise(file, cell * CHUNK, NonZeroU64::new(CHUNK), Advice::WillNeed);
+}
+
 /// As [`read_cell`], and drops from the page cache what only this read has brought there. A volume that is larger than the memory
 /// would otherwise push out the pages that the site's containers use.
 pub fn read_cell_uncached<'a>(file: &File, content: &Content, cell: u64, buffer: &'a mut [u8]) -> io::Result<&'a [u8]> {

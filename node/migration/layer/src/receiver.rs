@@ -127,6 +127,9 @@ impl Receiver {
         let is_brief = self.hear(&mut read)?;
         self.is_unsure = true;
         let lacks = self.stage.lay(&self.told, is_brief)?;
+        if is_brief {
+            self.stage.prefetch(&lacks);
+        }
         let mut lacks: HashMap<Hash, &MissingChunk> = lacks.iter().map(|lack| (lack.hash, lack)).collect();
         loop {
             match SourceFrame::read(&mut read)? {

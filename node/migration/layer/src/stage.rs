@@ -180,6 +180,13 @@ impl Stage {
         Ok(hash == lack.hash)
     }
 
+    /// Has the disk begin to read the chunks that may be [patched](Self::patch).
+    pub fn prefetch(&mut self, lacks: &[MissingChunk]) {
+        for ChunkLocation { path, cell, .. } in lacks.iter().map(|lack| &lack.locations[0]) {
+            drop(self.file(path).map(|file| files::prefetch(&file, *cell)));
+        }
+    }
+
     /// Completes the chunk that lies at one of the locations with the data of some pages. Says whether that was what was lacked,
     /// and writes nothing otherwise.
     pub fn patch(

@@ -115,9 +115,12 @@ impl Round<'_> {
         let (cells, chunks) = self.known_chunks(*id, &content, layout.as_ref());
         content.chunks = chunks;
         let unread: Vec<_> = cells.into_iter().enumerate().filter(|(at, _)| content.chunks[*at] == UNKNOWN).collect();
-        let fingerprint = Fingerprint::of(&meta);
+        let (fingerprint, is_whole) = (Fingerprint::of(&meta), unread.len() == content.chunks.len());
+        if self.moment == Moment::Stopped && !is_whole {
+            unread.iter().for_each(|(_, cell)| files::prefetch(&file, *cell));
+        }
         // A reading that rests on events does not count once events are lost.
-        let is_fresh = self.moment == Moment::Running && unread.len() == content.chunks.len();
+        let is_fresh = self.moment == Moment::Running && is_whole;
         let counts = is_fresh && self.scanner.told == Some(id.device) && self.is_quiet(&fingerprint);
         Ok(Some(Prepared { found, fingerprint, attributes, content, layout, unread, counts }))
     }
@@ -154,8 +157,11 @@ impl Round<'_> {
         let (Some(opened), path) = (self.open(file.found)?, &file.found.path) else { return Ok(None) };
         buffer.resize(CELL, 0);
         let mut hashes = Vec::with_capacity(range.len());
+        // The changes of a freeze stay cached, because they are read again to be sent.
+        let keeps = self.moment == Moment::Stopped && !file.is_whole();
+        let read = if keeps { files::read_cell } else { files::read_cell_uncached };
         for &(_, cell) in &file.unread[range] {
-            let bytes = files::read_cell_uncached(&opened, &file.content, cell, buffer);
+            let bytes = read(&opened, &file.content, cell, buffer);
             hashes.push(files::hash(bytes.map_err(|error| self.io("read", path)(error))?));
         }
         let is_steady = Fingerprint::of(&files::stat_fd(&opened).map_err(self.io("read", path))?) == file.fingerprint;
