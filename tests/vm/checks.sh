@@ -164,7 +164,10 @@ moves_behind_firewalld() {
     /usr/bin/redis-server --protected-mode no --save '' >/dev/null"
   fill_redis 192.0.2.1
   redis_moves_there_and_back
-  on 1 'firewall-cmd -q --reload'
+  # Under emulation a reload can outlast the 25 s for which D-Bus waits for its answer.
+  on 1 'firewall-cmd --reload' >"$logs/g1.reload" 2>&1 || grep -q 'Did not receive a reply' "$logs/g1.reload" ||
+    die "reloading firewalld: $(tail -n 5 "$logs/g1.reload")"
+  eventually "firewalld has reloaded" on 1 'firewall-cmd --state'
   redis_is_intact
   local host
   for host in 127.0.0.1 ::1; do
