@@ -21,6 +21,7 @@ const CLI: Layers = &[
     &["args"],
     &["help", "manage"],
     &["commands"],
+    &["transfers"],
     &["amendments", "draining", "drained_volumes", "fleet_changes"],
     &["drain_report"],
     &["approvals", "changes", "checks", "container_text", "founding", "members", "offers", "passages", "proposals"],
