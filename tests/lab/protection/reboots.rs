@@ -42,6 +42,25 @@ fn a_rebooted_owner_restarts_from_a_writable_layer_that_is_newer_than_the_checkp
     mesh.until("the site reports the lost memory", LONG, |_| reports_memory_loss(scene.witness, scene.owner))
 }
 
+#[test]
+fn a_rebooted_owner_keeps_its_memory_while_its_standby_is_being_replaced() -> Result<()> {
+    let mesh = docker_mesh()?;
+    let scene = Scene::new(&mesh, &Load::new(NAME, 64), RARELY)?;
+    scene.owner.site().sync()?;
+    // The next standby's first copy would take minutes.
+    scene.owner.throttle("2mbit")?;
+    scene.standby.say(&["drain", "--no-wait"])?;
+    mesh.until("another standby is appointed", LONG, |_| {
+        let protection = scene.owner.line(NAME)?["protection"].take();
+        ensure!(protection["standby_name"].as_str().is_some_and(|name| name != scene.standby.name), "{protection}");
+        Ok(())
+    })?;
+    scene.standby.say(&["drain", "--off"])?;
+    reboot(&scene, scene.fourth(), "true")?;
+    scene.fourth().power_on()?;
+    scene.continues_from(&scene.copied)
+}
+
 /// A missing program fails each start, and containerd's image store names no layer of a container that does not run.
 #[test]
 fn a_rebooted_owner_sets_aside_the_files_of_a_container_that_it_cannot_start() -> Result<()> {

@@ -417,8 +417,8 @@ impl Protector {
         let sent = spawn_blocking(move || saver.commit(root, &statement)).await??;
         match saved {
             Some(Saved { files, .. }) if order.recovery == Recovery::Resume => {
-                self.record_copy(container, StoredCopy { standby: order.standby, files, is_last: session.is_last })
-                    .await;
+                let copy = StoredCopy { standby: order.standby, term: Some(term), files, is_last: session.is_last };
+                self.record_copy(container, copy).await;
             }
             _ => self.forget_copy(&container),
         }

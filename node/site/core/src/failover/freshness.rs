@@ -11,6 +11,8 @@ use godwit_config::storage::layout::COPIED;
 use godwit_config::storage::markers::Markers;
 use godwit_containers::Error;
 use godwit_containers::traits::ProtectionOps;
+use godwit_ledger::block::Height;
+use godwit_ledger::state::Holder;
 use godwit_options::clock::now;
 use godwit_protocol::{ContainerId, Hash, SiteId, Time};
 use serde::{Deserialize, Serialize};
@@ -23,6 +25,9 @@ use super::recover::write_private;
 #[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub(super) struct StoredCopy {
     pub standby: SiteId,
+    /// That standby's term. An earlier release records none.
+    #[serde(default)]
+    pub term: Option<Height>,
     /// The digest of its files.
     pub files: Hash,
     /// Whether it was taken behind a fence that has not opened since. No client has then seen a later write, such as one at the
@@ -34,6 +39,23 @@ pub(super) struct StoredCopy {
 struct Record {
     copy: StoredCopy,
     at: Time,
+    /// The earlier standbys whose last checkpoints have the same files.
+    #[serde(default)]
+    earlier: BTreeSet<SiteId>,
+}
+
+impl Record {
+    fn following(last: Option<Self>, copy: StoredCopy, at: Time) -> Self {
+        let same = last.filter(|last| last.copy.files == copy.files);
+        let earlier = same.into_iter().flat_map(|last| last.earlier.into_iter().chain([last.copy.standby])).collect();
+        Self { copy, at, earlier }
+    }
+
+    /// Whether a holder may have a checkpoint with older files than the recorded one. A standby of a later term has none.
+    fn is_ahead_of(&self, holder: &Holder) -> bool {
+        let has_files = holder.site == self.copy.standby || self.earlier.contains(&holder.site);
+        holder.term.is_some_and(|first| !has_files && self.copy.term.is_none_or(|recorded| first <= recorded))
+    }
 }
 
 fn read(data: &Path, leader: &ContainerId) -> Option<Record> {
@@ -64,10 +86,11 @@ impl Protector {
 
     /// Records a checkpoint, unless it differs from the last only in its memory.
     pub(super) async fn record_copy(&self, leader: ContainerId, copy: StoredCopy) {
-        if self.record(leader).is_some_and(|record| record.copy == copy) {
+        let last = self.record(leader);
+        if last.as_ref().is_some_and(|last| last.copy == copy) {
             return;
         }
-        let (path, record) = (self.path(COPIED, leader), Record { copy, at: now() });
+        let (path, record) = (self.path(COPIED, leader), Record::following(last, copy, now()));
         let written = tokio::task::spawn_blocking(move || write_private(&path, &serde_json::to_vec(&record)?)).await;
         if let Ok(Err(error)) = written {
             warn!(container = %leader, %error, "cannot record a checkpoint: after a reboot the container restarts from its files");
@@ -81,12 +104,12 @@ impl Protector {
 
     /// Whether a group that a reboot has ended may have writes here that one of its checkpoints lacks. Fails if the engine does not answer.
     pub(super) async fn are_copies_stale(&self, members: &[ContainerId]) -> Result<bool, Error> {
-        let Some(Record { copy, at }) = self.record(members[0]) else { return Ok(true) };
-        // A former standby's checkpoint is older, and would be the next to be tried.
-        let holders = self.context.ledger.borrow().holders(&members[0]);
-        if holders.iter().any(|holder| holder.term.is_some() && holder.site != copy.standby) {
+        let Some(record) = self.record(members[0]) else { return Ok(true) };
+        // A former standby's checkpoint would be the next to be tried.
+        if self.context.ledger.borrow().holders(&members[0]).iter().any(|holder| record.is_ahead_of(holder)) {
             return Ok(true);
         }
+        let Record { copy, at, .. } = record;
         if copy.is_last {
             return Ok(false);
         }
@@ -97,5 +120,39 @@ impl Protector {
             }
             same => same.map(|same| !same),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use godwit_ledger::state::Tried;
+
+    use super::*;
+
+    /// A checkpoint at the standby of a term, whose id is that number too.
+    fn copy(term: u8, files: u8) -> StoredCopy {
+        let (standby, term) = (SiteId([term; 32]), Some(Height(term.into())));
+        StoredCopy { standby, term, files: Hash([files; 32]), is_last: false }
+    }
+
+    /// The terms from 1 to 4 whose standbys may have older files after these checkpoints.
+    fn behind(copies: &[StoredCopy]) -> Vec<u8> {
+        let record = copies.iter().fold(None, |last, copy| Some(Record::following(last, *copy, Time(0)))).unwrap();
+        let holder = |StoredCopy { standby: site, term, .. }| Holder {
+            site,
+            term,
+            former_owners: Vec::new(),
+            tried: Tried::Nothing,
+        };
+        (1..=4).filter(|term| record.is_ahead_of(&holder(copy(*term, 0)))).collect()
+    }
+
+    #[test]
+    fn only_a_former_standby_with_other_files_is_behind() {
+        assert_eq!(behind(&[copy(2, 7)]), [1]);
+        assert_eq!(behind(&[copy(2, 7), copy(3, 7), copy(4, 7)]), [1]);
+        assert_eq!(behind(&[copy(2, 7), copy(3, 8)]), [1, 2]);
+        assert_eq!(behind(&[copy(1, 7), copy(2, 7), copy(2, 8), copy(2, 7)]), [1]);
+        assert_eq!(behind(&[StoredCopy { term: None, ..copy(2, 7) }]), [1, 3, 4]);
     }
 }
