@@ -38,10 +38,18 @@ pub fn open_dir(root: impl AsFd, path: &LayerPath) -> Result<OwnedFd, Errno> {
 
 /// Opens a regular file to read; nothing else is ever opened, as opening a device or a FIFO is an act of its own.
 pub fn open_regular(root: impl AsFd, path: &LayerPath) -> Result<File, Errno> {
+    open_regular_if(root, path, |_| true)
+}
+
+/// As [`open_regular`], and fails with `ESTALE` for another file than the expected one.
+pub fn open_regular_if(root: impl AsFd, path: &LayerPath, is_expected: impl Fn(&Statx) -> bool) -> Result<File, Errno> {
     let found = open_beneath(root, path.as_path(), OFlags::PATH)?;
     let meta = stat_fd(&found)?;
     if !is(&meta, rustix::fs::FileType::RegularFile) {
         return Err(Errno::NXIO);
+    }
+    if !is_expected(&meta) {
+        return Err(Errno::STALE);
     }
     let by_fd = format!("/proc/self/fd/{}", found.as_raw_fd());
     // Reading must not look like use. Only the owner and root may ask for that.

@@ -62,12 +62,12 @@ pub use receiver::{Receiver, Round, Session};
 pub use saved::{TreeSaver, saved_changes};
 pub use scan::{Moment, Scanned, Scanner, scan};
 pub use sender::{Base, Sender, Sent};
-pub use track::missed_change;
+pub use track::{Coverage, missed_change};
 pub use tree::{Attributes, CHUNK, Content, Device, Entry, Extent, Kind, Tree, Xattr};
 pub use wire::SessionError;
 
 /// What a tree is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Form {
     /// The upper directory of an overlay.
     Overlay,

@@ -7,7 +7,7 @@ mod listing;
 mod scrub;
 mod tracking;
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, HashMap};
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,10 +19,9 @@ use rustix::time::{ClockId, clock_gettime};
 
 use self::index::{Fingerprint, Id, Index, What};
 use self::listing::Listing;
-use self::scrub::Scrub;
 use self::tracking::Tracking;
 use crate::path::LayerPath;
-use crate::track::{Subscription, missed_change, report_missed};
+use crate::track::{Coverage, Subscription, missed_change, proven, report_missed};
 use crate::tree::{Content, Tree};
 use crate::{Form, LayerError, Limits, files};
 
@@ -96,7 +95,6 @@ pub struct Scanner {
     tracking: Option<Tracking>,
     /// From when on tracking may begin; never on a file system without it.
     may_track: Option<Instant>,
-    scrub: Option<Scrub>,
 }
 
 /// What a scan found, and what it cost.
@@ -143,7 +141,6 @@ impl Scanner {
             checked: Tree::default(),
             tracking: None,
             may_track: [EXT4, XFS].contains(&system).then(Instant::now),
-            scrub: None,
         })
     }
 
@@ -169,18 +166,16 @@ impl Scanner {
         let (Listing { scopes, mut found }, round) = (listing, Round::new(self, moment, before));
         let read = round.read(&found)?;
         let (files_read, bytes_read) = (read.len() as u64, read.iter().map(|file| file.cost()).sum());
-        let busy = read.iter().filter(|file| !round.is_quiet(&file.fingerprint)).map(|file| file.found.id).collect();
-        let whole: Vec<_> = read.iter().filter(|file| file.is_whole()).map(|file| file.found.id).collect();
-        let read: Vec<_> = read.into_iter().map(|file| file.into_reading()).collect();
-        let (names_read, files) = (found.len() as u64, read.iter().map(|(id, _)| *id).collect::<HashSet<_>>());
-        let gone = found.extract_if(.., |one| matches!(one.what, What::Unread) && !files.contains(&one.id));
+        let outcomes = read.iter().map(|file| (file.found.id, file.outcome(&round))).collect::<HashMap<_, _>>();
+        let (read, names_read) = (read.into_iter().map(|file| file.into_reading()).collect(), found.len() as u64);
+        let gone = found.extract_if(.., |one| matches!(one.what, What::Unread) && !outcomes.contains_key(&one.id));
         let retry = gone.map(|one| one.path).collect();
         self.index.update(&scopes, found, read);
         match (&mut self.tracking, moment) {
             (Some(tracking), Moment::Running) => {
-                tracking.settle(&self.index, began, self.limits.quiet, &files, busy, retry)
+                tracking.settle(&self.index, began, self.limits.quiet, &outcomes, retry)
             }
-            (Some(tracking), Moment::Stopped) => tracking.settle_frozen(whole),
+            (Some(tracking), Moment::Stopped) => tracking.settle_frozen(&outcomes),
             (None, _) => {}
         }
         let tree = self.index.tree.clone();
@@ -198,15 +193,27 @@ impl Scanner {
         self.tracking.is_some()
     }
 
+    /// What tracking would spare the freeze of this tree, if it has so many names and bytes. May prove its file system, which blocks.
+    #[must_use]
+    pub fn coverage(&self, names: u64, bytes: u64) -> Coverage {
+        self.trackable_device(names, bytes).map_or(Coverage::Nothing, |device| proven(&self.root, device, self.form))
+    }
+
+    /// The tree's device, if its file system may be tracked and a tree of this size is worth that.
+    fn trackable_device(&self, names: u64, bytes: u64) -> Option<u64> {
+        let is_due = self.may_track.is_some_and(|from| from <= Instant::now()) && missed_change().is_none();
+        self.told.filter(|_| is_due && names.saturating_mul(NAME_COST).saturating_add(bytes) > self.limits.untracked)
+    }
+
     fn take_events(&mut self, moment: Moment) {
         let Some(mut tracking) = self.tracking.take() else { return };
         tracking.take(&self.index);
         if moment == Moment::Running {
-            let mut scrub = self.scrub.take().unwrap_or_else(Scrub::new);
+            let mut scrub = tracking.scrub.clone();
             if let Some(path) = scrub.step(self, &tracking) {
                 report_missed(self.shown.join(path.as_path()));
             }
-            self.scrub = Some(scrub);
+            tracking.scrub = scrub;
         }
         self.tracking = missed_change().is_none().then_some(tracking);
     }
@@ -226,13 +233,10 @@ impl Scanner {
 
     /// Begins to track a tree whose scans are costly, and says whether it has. The names must then be listed again.
     fn begin_tracking(&mut self, listing: &Listing) -> bool {
-        let is_due = self.may_track.is_some_and(|from| from <= Instant::now()) && missed_change().is_none();
-        let (Some(device), true) = (self.told, is_due && self.tracking.is_none()) else { return false };
-        let cost = listing.found.iter().map(|one| NAME_COST + one.size).fold(0, u64::saturating_add);
-        if cost <= self.limits.untracked {
-            return false;
-        }
-        match Subscription::open(&self.root, self.form) {
+        let bytes = listing.found.iter().map(|one| one.size).fold(0, u64::saturating_add);
+        let device = self.trackable_device(listing.found.len() as u64, bytes).filter(|_| self.tracking.is_none());
+        let Some(device) = device else { return false };
+        match Subscription::open(&self.root, device, self.form) {
             Ok(events) => self.tracking = Some(Tracking::new(events, device)),
             Err(error) => {
                 tracing::info!(path = %self.shown.display(), %error, "cannot track changes: each freeze scans all files");

@@ -40,6 +40,9 @@ const WRITE_MAX: u64 = 2 << 30;
 
 static WATCHER: Mutex<Option<Watcher>> = Mutex::new(None);
 
+/// The outcome of the last proof for each device and form of tree.
+static PROVEN: Mutex<BTreeMap<(u64, Form), Coverage>> = Mutex::new(BTreeMap::new());
+
 static MISSED: OnceLock<PathBuf> = OnceLock::new();
 
 /// A file whose change the kernel has not reported. This process then scans all trees in full.
@@ -51,6 +54,27 @@ pub fn missed_change() -> Option<&'static Path> {
 pub fn report_missed(path: PathBuf) {
     tracing::error!(path = %path.display(), "the kernel did not report a change of this file: scanning in full from now on");
     let _ = MISSED.set(path);
+}
+
+/// The changes of a tree that the kernel reports, and that a freeze therefore need not search for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Coverage {
+    /// A freeze looks at every name, and reads each recently changed file whole.
+    Nothing,
+    /// A freeze looks at every name: a change of holes through an overlay has no event before Linux 6.5.
+    Ranges,
+    /// A freeze looks only at what has changed.
+    NamesAndRanges,
+}
+
+/// The outcome of the last proof in a directory's file system, which is made now if there was none.
+pub fn proven(root: &OwnedFd, device: u64, form: Form) -> Coverage {
+    let last = PROVEN.lock().get(&(device, form)).copied();
+    last.unwrap_or_else(|| coverage_of(&Subscription::open(root, device, form)))
+}
+
+fn coverage_of(opened: &io::Result<Subscription>) -> Coverage {
+    opened.as_ref().map_or(Coverage::Nothing, |subscription| subscription.coverage)
 }
 
 /// The changes of one period, in all file systems.
@@ -216,14 +240,19 @@ fn watch(events: &OwnedFd) {
 /// Follows the changes in one tree's file system.
 pub struct Subscription {
     backlog: Arc<Backlog>,
-    /// False where a change of holes through an overlay has no event, as before Linux 6.5. Only the ranges can be used there.
-    pub has_all_names: bool,
+    pub coverage: Coverage,
 }
 
 impl Subscription {
     /// Begins to follow the file system of a directory, and proves with a scratch file that its changes are reported.
-    pub fn open(root: &OwnedFd, form: Form) -> io::Result<Self> {
-        let mut subscription = Self { backlog: Arc::default(), has_all_names: true };
+    pub fn open(root: &OwnedFd, device: u64, form: Form) -> io::Result<Self> {
+        let opened = Self::prove(root, form);
+        PROVEN.lock().insert((device, form), coverage_of(&opened));
+        opened
+    }
+
+    fn prove(root: &OwnedFd, form: Form) -> io::Result<Self> {
+        let mut subscription = Self { backlog: Arc::default(), coverage: Coverage::Ranges };
         {
             let mut slot = WATCHER.lock();
             let watcher = match slot.take() {
@@ -236,7 +265,9 @@ impl Subscription {
         }
         let scratch = proof::scratch_directory(root)?;
         proof::prove_writes(&subscription, &scratch)?;
-        subscription.has_all_names = form == Form::Plain || proof::prove_overlay(&subscription, &scratch).is_ok();
+        if form == Form::Plain || proof::prove_overlay(&subscription, &scratch).is_ok() {
+            subscription.coverage = Coverage::NamesAndRanges;
+        }
         Ok(subscription)
     }
 

@@ -18,7 +18,7 @@ use common::mounts::{Disk, Mount};
 use common::ops::{Op, PATHS, act, bytes, ops};
 use common::{arrive, limits, look, round, session, tick};
 use godwit_layer::testing::{hide_events, lose_events};
-use godwit_layer::{Form, LayerError, Limits, Moment, Receiver, Scanner, TreeSaver, changes, missed_change};
+use godwit_layer::{Coverage, Form, LayerError, Limits, Moment, Receiver, Scanner, TreeSaver, changes, missed_change};
 use godwit_pack::Store;
 use proptest::prelude::*;
 use proptest::strategy::ValueTree;
@@ -315,6 +315,18 @@ fn a_freeze_reads_and_sends_only_what_changed() {
     assert!(sent.bytes == 4096 && last.len() < 4096 + 512, "{sent:?} in {} bytes", last.len());
     receiver.apply(&last[..]).unwrap();
     assert_eq!(look(target.path()), look(&root));
+}
+
+#[test]
+fn a_prediction_counts_on_tracking_only_for_a_costly_tree_whose_proof_holds() {
+    let (proven, unproven) = (Disk::new("ext4"), Disk::new("ext4"));
+    // The proof's scratch file cannot be made.
+    rustix::mount::mount_remount(unproven.place(), rustix::mount::MountFlags::RDONLY, "").unwrap();
+    let coverage =
+        |disk: &Disk, names| Scanner::open(&disk.place(), Form::Plain, Limits::default()).unwrap().coverage(names, 0);
+    assert_eq!(coverage(&proven, 10), Coverage::Nothing);
+    assert_eq!(coverage(&proven, 5000), Coverage::NamesAndRanges);
+    assert_eq!(coverage(&unproven, 5000), Coverage::Nothing);
 }
 
 #[test]

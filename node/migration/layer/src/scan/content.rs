@@ -7,15 +7,15 @@ use std::sync::Arc;
 
 use godwit_protocol::Hash;
 use rustix::fs::{Statx, StatxAttributes};
-use rustix::io::Errno;
 
 use super::index::{Fingerprint, Found, Id, Reading, What};
 use super::layout::Layout;
+use super::tracking::Outcome;
 use super::{LARGE, Moment, Round};
 use crate::LayerError;
 use crate::files::{self, Node};
 use crate::parallel::parallel;
-use crate::tree::{Attributes, CELL, CHUNK, Content, Entry, Kind, UNKNOWN};
+use crate::tree::{Attributes, CELL, Content, Entry, Kind, UNKNOWN};
 
 /// Chunks that one thread reads at a time: large files are shared out in pieces of 4 MiB.
 const SLICE: usize = 16;
@@ -23,7 +23,7 @@ const SLICE: usize = 16;
 /// A file with all but the hashes of its `unread` chunks.
 pub struct Prepared<'a> {
     pub found: &'a Found,
-    pub fingerprint: Fingerprint,
+    fingerprint: Fingerprint,
     attributes: Attributes,
     content: Content,
     layout: Option<Layout>,
@@ -38,9 +38,12 @@ impl Prepared<'_> {
         self.unread.iter().flat_map(|(_, cell)| self.content.parts(*cell)).map(|part| part.length).sum()
     }
 
-    /// Whether nothing of it rests on an earlier reading.
-    pub const fn is_whole(&self) -> bool {
+    const fn is_whole(&self) -> bool {
         self.unread.len() == self.content.chunks.len()
+    }
+
+    pub(super) fn outcome(&self, round: &Round<'_>) -> Outcome {
+        Outcome { is_whole: self.is_whole(), is_busy: !round.is_quiet(&self.fingerprint) }
     }
 
     pub fn into_reading(self) -> (Id, Reading) {
@@ -90,9 +93,7 @@ impl Round<'_> {
 
     /// Opens a file that was found, unless its name is gone or stands for another by now.
     fn open(&self, found: &Found) -> Result<Option<File>, LayerError> {
-        let opened = files::open_regular(&self.scanner.root, &found.path)
-            .and_then(|file| if Id::of(&files::stat_fd(&file)?) == found.id { Ok(file) } else { Err(Errno::STALE) });
-        self.unless_gone("open", &found.path, opened)
+        self.unless_gone("open", &found.path, found.id.open(&self.scanner.root, &found.path))
     }
 
     /// The order of the calls is what [`Scanner`](super::Scanner) promises.
@@ -115,14 +116,17 @@ impl Round<'_> {
         let (cells, chunks) = self.known_chunks(*id, &content, layout.as_ref());
         content.chunks = chunks;
         let unread: Vec<_> = cells.into_iter().enumerate().filter(|(at, _)| content.chunks[*at] == UNKNOWN).collect();
-        let (fingerprint, is_whole) = (Fingerprint::of(&meta), unread.len() == content.chunks.len());
-        if self.moment == Moment::Stopped && !is_whole {
-            unread.iter().for_each(|(_, cell)| files::prefetch(&file, *cell));
+        let fingerprint = Fingerprint::of(&meta);
+        let mut prepared = Prepared { found, fingerprint, attributes, content, layout, unread, counts: false };
+        match (self.moment, prepared.is_whole()) {
+            (Moment::Stopped, false) => prepared.unread.iter().for_each(|(_, cell)| files::prefetch(&file, *cell)),
+            (Moment::Running, true) => {
+                prepared.counts = self.scanner.told == Some(id.device) && self.is_quiet(&fingerprint)
+            }
+            // A reading that rests on events does not count once events are lost.
+            _ => {}
         }
-        // A reading that rests on events does not count once events are lost.
-        let is_fresh = self.moment == Moment::Running && is_whole;
-        let counts = is_fresh && self.scanner.told == Some(id.device) && self.is_quiet(&fingerprint);
-        Ok(Some(Prepared { found, fingerprint, attributes, content, layout, unread, counts }))
+        Ok(Some(prepared))
     }
 
     /// Whether the ranges of a file's changes are tracked. Persistent memory is written past the page cache.
@@ -136,15 +140,10 @@ impl Round<'_> {
         let known = tracking.and_then(|_| self.scanner.index.inodes.get(&id)).map(|inode| &inode.reading);
         let moved = known.and_then(|known| Some(layout?.moved_since(known.layout.as_ref()?)));
         let old = known.filter(|_| moved.is_some()).and_then(|known| known.entry.kind.content());
-        let (written, mut moved) = (tracking.and_then(|it| it.written(id)), moved.into_iter().flatten().peekable());
-        content
-            .cells_in(old)
-            .map(move |(cell, hash)| {
-                while moved.next_if(|bytes| bytes.end <= cell * CHUNK).is_some() {}
-                let has_moved = moved.peek().is_some_and(|bytes| bytes.start < (cell + 1) * CHUNK);
-                (cell, hash.filter(|_| !has_moved && written.is_none_or(|it| !it.contains(cell))).unwrap_or(UNKNOWN))
-            })
-            .unzip()
+        let written = tracking.and_then(|it| it.written(id));
+        let has_changed =
+            |cell| moved.as_ref().is_some_and(|it| it.touches(cell)) || written.is_some_and(|it| it.contains(cell));
+        content.cells_in(old).map(|(cell, hash)| (cell, hash.filter(|_| !has_changed(cell)).unwrap_or(UNKNOWN))).unzip()
     }
 
     /// Some of a file's hashes, and whether it stayed as it was.

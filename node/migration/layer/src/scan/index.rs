@@ -1,13 +1,16 @@
 //! What a scanner knows of its directory: each name's inode, each inode's state, and the tree that follows from both.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
+use std::fs::File;
 use std::ops::Bound;
+use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 use rustix::fs::{FileType, Statx};
+use rustix::io::Errno;
 
 use super::layout::Layout;
-use crate::files::is;
+use crate::files::{is, open_regular_if};
 use crate::path::LayerPath;
 use crate::tree::{Attributes, Entry, Kind, Tree};
 
@@ -23,6 +26,11 @@ impl Id {
     pub fn of(meta: &Statx) -> Self {
         let device = u64::from(meta.stx_dev_major) << 32 | u64::from(meta.stx_dev_minor);
         Self { device, inode: meta.stx_ino, is_dir: is(meta, FileType::Directory) }
+    }
+
+    /// Opens this file by a name, unless that stands for another by now.
+    pub fn open(self, root: &OwnedFd, path: &LayerPath) -> Result<File, Errno> {
+        open_regular_if(root, path, |meta| Self::of(meta) == self)
     }
 }
 

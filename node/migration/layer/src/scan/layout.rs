@@ -7,6 +7,8 @@ use std::io;
 use std::ops::Range;
 use std::os::fd::AsRawFd;
 
+use crate::tree::CHUNK;
+
 /// `FS_IOC_FIEMAP`, and the flags of an extent, from `linux/fiemap.h`.
 const FIEMAP: u32 = 0xc020_660b;
 const LAST: u32 = 0x1;
@@ -47,6 +49,16 @@ struct Mapped {
 #[derive(Clone, Debug)]
 pub struct Layout(Vec<Mapped>);
 
+/// Byte ranges of a file that lie elsewhere than before, in order.
+pub struct Moved(Vec<Range<u64>>);
+
+impl Moved {
+    pub fn touches(&self, cell: u64) -> bool {
+        let next = self.0.partition_point(|bytes| bytes.end <= cell * CHUNK);
+        self.0.get(next).is_some_and(|bytes| bytes.start < (cell + 1) * CHUNK)
+    }
+}
+
 impl Layout {
     #[allow(unsafe_code)] // no crate of ours wraps the call
     pub fn of(file: &File) -> io::Result<Self> {
@@ -71,8 +83,7 @@ impl Layout {
         }
     }
 
-    /// The byte ranges that lie elsewhere than in `old`, in order.
-    pub fn moved_since(&self, old: &Self) -> Vec<Range<u64>> {
+    pub fn moved_since(&self, old: &Self) -> Moved {
         let (mut rests, mut moved, mut at) = ([&self.0[..], &old.0[..]], Vec::new(), 0);
         while at < u64::MAX {
             // What each has at this offset, and where that ends.
@@ -87,6 +98,6 @@ impl Layout {
             moved.extend((ours.0 != theirs.0).then_some(at..end));
             at = end;
         }
-        moved
+        Moved(moved)
     }
 }

@@ -11,7 +11,7 @@ use super::layout::Layout;
 use super::tracking::Tracking;
 use crate::files;
 use crate::path::LayerPath;
-use crate::tree::{CELL, CHUNK, Content, Entry, Tree};
+use crate::tree::{CELL, Content, Entry, Tree};
 
 /// One name or chunk is compared for so much time that passes: 4 GB or 100,000 files take about an hour, and 0.3 % of a core.
 const PER_NAME: Duration = Duration::from_millis(5);
@@ -26,6 +26,7 @@ const GRACE: Duration = Duration::from_secs(5);
 /// A name, or a chunk of it.
 type Place = (LayerPath, Option<u64>);
 
+#[derive(Clone)]
 pub struct Scrub {
     last: Instant,
     /// What was compared last.
@@ -34,7 +35,7 @@ pub struct Scrub {
     doubt: Option<(Place, Recorded, Instant)>,
 }
 
-#[derive(PartialEq)]
+#[derive(Clone, PartialEq)]
 enum Recorded {
     Name(Id, Fingerprint),
     Chunk(Id, Hash),
@@ -100,21 +101,17 @@ fn differs(scanner: &Scanner, tracking: &Tracking, (path, cell): &Place) -> Opti
         return (has_changed && written.is_none() && tracking.is_exact()).then_some(Recorded::Name(id, known));
     };
     let content = content(scanner, path).filter(|_| written.is_none_or(|written| !written.contains(cell)))?;
-    let file = files::open_regular(&scanner.root, path).ok()?;
+    let file = id.open(&scanner.root, path).ok()?;
     let (hash, mut buffer) = (content.hash(cell)?, vec![0; CELL]);
     if files::hash(files::read_cell_uncached(&file, content, cell, &mut buffer).ok()?) == hash {
         return None;
     }
     // The next scan finds these changes without an event for the chunk.
     let is_explained = match &reading.layout {
-        Some(layout) => {
-            let moved = Layout::of(&file).ok()?.moved_since(layout);
-            moved.iter().any(|bytes| bytes.start < (cell + 1) * CHUNK && cell * CHUNK < bytes.end)
-        }
+        Some(layout) => Layout::of(&file).ok()?.moved_since(layout).touches(cell),
         None => written.is_some() || !tracking.is_exact(),
     };
-    let meta = files::stat_fd(&file).ok()?;
-    (!is_explained && Id::of(&meta) == id && meta.stx_size >= content.size).then_some(Recorded::Chunk(id, hash))
+    (!is_explained && files::stat_fd(&file).ok()?.stx_size >= content.size).then_some(Recorded::Chunk(id, hash))
 }
 
 /// The first name in which a tracked tree differs from a full scan.

@@ -14,8 +14,18 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::{Duration, Instant};
 
 use super::index::{Id, Index};
+use super::scrub::Scrub;
 use crate::path::LayerPath;
-use crate::track::{Subscription, Written};
+use crate::track::{Coverage, Subscription, Written};
+
+/// How a scan has read a file.
+#[derive(Clone, Copy)]
+pub struct Outcome {
+    /// Whether nothing of the reading rests on an earlier one.
+    pub is_whole: bool,
+    /// Whether the file had just changed.
+    pub is_busy: bool,
+}
 
 pub struct Tracking {
     events: Subscription,
@@ -33,12 +43,14 @@ pub struct Tracking {
     written: HashMap<u64, Written>,
     /// Files that may change without an event.
     unsettled: HashSet<Id>,
+    pub scrub: Scrub,
 }
 
 impl Tracking {
     pub fn new(events: Subscription, device: u64) -> Self {
-        let (must_walk, (names, written, unsettled)) = (!events.has_all_names, Default::default());
-        Self { events, device, since: Instant::now(), is_continuous: false, must_walk, names, written, unsettled }
+        let (must_walk, (names, written, unsettled)) = (events.coverage < Coverage::NamesAndRanges, Default::default());
+        let (since, scrub) = (Instant::now(), Scrub::new());
+        Self { events, device, since, is_continuous: false, must_walk, names, written, unsettled, scrub }
     }
 
     /// Takes the events up to now that concern the index.
@@ -95,32 +107,30 @@ impl Tracking {
         self.written.get(&id.inode)
     }
 
-    /// Follows a scan in a freeze, which has read these files whole. Their dirty pages may have had no event that was kept.
-    pub fn settle_frozen(&mut self, whole: Vec<Id>) {
-        self.unsettled.extend(whole);
+    /// Follows a scan in a freeze, which has read these files. The dirty pages of those read whole may have had no event that was kept.
+    pub fn settle_frozen(&mut self, files: &HashMap<Id, Outcome>) {
+        self.unsettled.extend(files.iter().filter(|(_, its)| its.is_whole).map(|(id, _)| *id));
         self.names.clear();
         self.is_continuous = true;
     }
 
-    /// Follows a scan that wrote these files back and read them, of which `busy` had just changed. It could not read the names in
-    /// `retry`.
+    /// Follows a scan that wrote these files back and read them. It could not read the names in `retry`.
     pub fn settle(
         &mut self,
         index: &Index,
         began: Instant,
         quiet: Duration,
-        files: &HashSet<Id>,
-        busy: HashSet<Id>,
+        files: &HashMap<Id, Outcome>,
         retry: HashSet<LayerPath>,
     ) {
         let (may_last, device) = (|direct: Instant| began.saturating_duration_since(direct) < quiet, self.device);
         // A file that was not read under any of its names is still to be read.
         let is_left = |id: &Id| {
-            !files.contains(id) && index.inodes.get(id).is_some_and(|it| it.reading.entry.kind.content().is_some())
+            !files.contains_key(id) && index.inodes.get(id).is_some_and(|it| it.reading.entry.kind.content().is_some())
         };
         self.written.retain(|&inode, it| is_left(&Id { device, inode, is_dir: false }) || it.keep_direct(may_last));
         self.unsettled.retain(is_left);
-        self.unsettled.extend(busy.into_iter().filter(|_| may_last(self.since)));
+        self.unsettled.extend(files.iter().filter(|(_, its)| its.is_busy && may_last(self.since)).map(|(id, _)| *id));
         (self.names, self.is_continuous) = (retry, true);
     }
 }

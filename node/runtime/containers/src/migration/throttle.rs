@@ -2,7 +2,7 @@
 //!
 //! Invariant: the container's own quota is in its work directory before it is changed, so that a restarted site puts it back too.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::{fs, io};
 
 use godwit_protocol::MilliCpu;
@@ -11,13 +11,9 @@ use serde::{Deserialize, Serialize};
 use super::work_dir::WorkDir;
 use crate::ErrorKind;
 use crate::disk::{read_json, write_json};
+use crate::monitor::cgroup::CpuQuota;
 
 const RECORD: &str = "throttled.json";
-
-/// The file with the quota in cgroups v2, which has the period too, and the two files of v1.
-const MAX: &str = "cpu.max";
-const QUOTA: &str = "cpu.cfs_quota_us";
-const PERIOD: &str = "cpu.cfs_period_us";
 
 /// The least quota that the kernel takes.
 const QUOTA_MIN_US: u64 = 1000;
@@ -31,17 +27,16 @@ struct OwnQuota {
 
 /// Limits the container with these cgroups, unless its own limit is lower.
 pub fn lower(work_dir: &WorkDir, cgroups: &[PathBuf], limit: MilliCpu) -> Result<(), ErrorKind> {
-    let mut files = cgroups.iter().flat_map(|cgroup| [MAX, QUOTA].map(|name| cgroup.join(name)));
-    let file = files.find(|file| file.exists());
-    let file = file.ok_or_else(|| ErrorKind::Unsupported("its cgroup has no CPU quota".into()))?;
-    let content = read(&file)?;
-    let quota_us = (period_us(&file)? * u64::from(limit.0) / 1000).max(QUOTA_MIN_US);
-    if parse_quota_us(&content).is_some_and(|own| own <= quota_us) {
+    let file = CpuQuota::find(cgroups).ok_or_else(|| ErrorKind::Unsupported("its cgroup has no CPU quota".into()))?;
+    let present = CpuQuota::read(&file).map_err(|error| ErrorKind::io("read", &file)(io::Error::other(error)))?;
+    let quota_us = (present.period_us * u64::from(limit.0) / 1000).max(QUOTA_MIN_US);
+    if present.quota_us.is_some_and(|own| own <= quota_us) {
         return Ok(());
     }
     let record = work_dir.root().join(RECORD);
     if !record.exists() {
         work_dir.make()?;
+        let content = fs::read_to_string(&file).map_err(ErrorKind::io("read", &file))?;
         write_json(&record, &OwnQuota { file: file.clone(), content })?;
     }
     fs::write(&file, quota_us.to_string()).map_err(ErrorKind::io("write", &file))
@@ -54,8 +49,7 @@ pub fn is_lowered(work_dir: &WorkDir) -> bool {
 /// The limit that [`lower`] has set, until [`lift`].
 pub fn limit(work_dir: &WorkDir) -> Option<MilliCpu> {
     let OwnQuota { file, .. } = read_json(&work_dir.root().join(RECORD)).ok()??;
-    let quota_us = parse_quota_us(&read(&file).ok()?)?;
-    quota_us.saturating_mul(1000).checked_div(period_us(&file).ok()?)?.try_into().ok().map(MilliCpu)
+    CpuQuota::read(&file).ok()?.limit()
 }
 
 /// Gives a container its own quota again, if [`lower`] has changed it.
@@ -69,37 +63,27 @@ pub fn lift(work_dir: &WorkDir) -> Result<(), ErrorKind> {
     }
 }
 
-/// None for no quota: `max`, or -1.
-fn parse_quota_us(content: &str) -> Option<u64> {
-    content.split_whitespace().next()?.parse().ok()
-}
-
-/// The period of the quota in this file.
-fn period_us(file: &Path) -> Result<u64, ErrorKind> {
-    let period = if file.ends_with(MAX) { read(file)? } else { read(&file.with_file_name(PERIOD))? };
-    Ok(period.split_whitespace().next_back().and_then(|it| it.parse().ok()).unwrap_or_default())
-}
-
-fn read(file: &Path) -> Result<String, ErrorKind> {
-    fs::read_to_string(file).map_err(ErrorKind::io("read", file))
-}
-
 #[cfg(test)]
 mod tests {
     use godwit_protocol::ContainerId;
 
     use super::*;
 
+    const MAX: &str = "cpu.max";
+    const QUOTA: &str = "cpu.cfs_quota_us";
+
     #[test]
     fn a_quota_only_falls_and_returns_to_the_containers_own_in_both_versions_of_cgroups() {
         for (name, own) in [(MAX, "25000 100000\n"), (QUOTA, "25000\n"), (MAX, "max 100000\n"), (QUOTA, "-1\n")] {
             let directory = tempfile::tempdir().unwrap();
             let (cgroups, file) = ([directory.path().to_owned()], directory.path().join(name));
-            fs::write(&file, own).and_then(|()| fs::write(directory.path().join(PERIOD), "100000\n")).unwrap();
+            fs::write(&file, own)
+                .and_then(|()| fs::write(directory.path().join("cpu.cfs_period_us"), "100000\n"))
+                .unwrap();
             let work_dir = WorkDir::of(directory.path(), ContainerId([1; 16]));
             let lowered = |limit| {
                 lower(&work_dir, &cgroups, MilliCpu(limit)).unwrap();
-                read(&file).unwrap()
+                fs::read_to_string(&file).unwrap()
             };
             if own.starts_with("25000") {
                 assert_eq!(lowered(500), own);
@@ -110,7 +94,7 @@ mod tests {
             assert_eq!(limit(&work_dir), Some(MilliCpu(30)));
             lift(&work_dir).and_then(|()| lift(&work_dir)).unwrap();
             assert_eq!(limit(&work_dir), None);
-            assert_eq!(read(&file).unwrap(), own);
+            assert_eq!(fs::read_to_string(&file).unwrap(), own);
         }
     }
 }

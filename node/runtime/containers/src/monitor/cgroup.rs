@@ -10,6 +10,39 @@ use procfs::process::Process;
 
 use super::{Error, Reading};
 
+/// The file with the CPU quota in cgroups v2, which has the period too, and the two files of v1.
+const MAX: &str = "cpu.max";
+const QUOTA: &str = "cpu.cfs_quota_us";
+const PERIOD: &str = "cpu.cfs_period_us";
+
+/// The CPU time that a cgroup may use in each period.
+pub(crate) struct CpuQuota {
+    pub quota_us: Option<u64>,
+    pub period_us: u64,
+}
+
+impl CpuQuota {
+    /// The file with the quota among a container's cgroups.
+    pub fn find(cgroups: &[PathBuf]) -> Option<PathBuf> {
+        cgroups.iter().flat_map(|cgroup| [MAX, QUOTA].map(|name| cgroup.join(name))).find(|file| file.exists())
+    }
+
+    pub fn read(file: &Path) -> Result<Self, Error> {
+        let mut text = read(file)?;
+        if file.ends_with(QUOTA) {
+            text += &format!(" {}", read(&file.with_file_name(PERIOD))?);
+        }
+        // "max" and -1 are no quota.
+        let mut figures = text.split_whitespace().map(|figure| figure.parse().ok());
+        Ok(Self { quota_us: figures.next().flatten(), period_us: figures.next().flatten().unwrap_or(100_000) })
+    }
+
+    pub fn limit(&self) -> Option<MilliCpu> {
+        let limit = self.quota_us?.saturating_mul(1000).checked_div(self.period_us)?;
+        Some(MilliCpu(u32::try_from(limit).unwrap_or(u32::MAX)))
+    }
+}
+
 /// Where its figures are.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Cgroup {
@@ -42,11 +75,7 @@ impl Cgroup {
         if let Ok(dir) = with("memory.current") {
             return Ok(Self::V2(dir));
         }
-        Ok(Self::V1 {
-            memory: with("memory.usage_in_bytes")?,
-            cpu: with("cpu.cfs_quota_us")?,
-            cpuacct: with("cpuacct.usage")?,
-        })
+        Ok(Self::V1 { memory: with("memory.usage_in_bytes")?, cpu: with(QUOTA)?, cpuacct: with("cpuacct.usage")? })
     }
 
     /// Whether its memory or its processor time has a limit.
@@ -60,7 +89,8 @@ impl Cgroup {
             cpu_total: self.cpu_limit()?.map_or(host.cpu_total, |limit| limit.min(host.cpu_total)),
             cpu_time: self.cpu_time()?,
             memory_total: self.memory_limit()?.map_or(host.memory_total, |limit| limit.min(host.memory_total)),
-            memory_used: self.memory_used()?.minus(self.active_cache()?),
+            // Any file that is read twice adds to the active cache, which the kernel drops before it kills.
+            memory_used: self.memory_without(&["inactive_file", "active_file"])?,
         })
     }
 
@@ -82,42 +112,29 @@ impl Cgroup {
 
     /// The working set: without the page cache that was not used lately.
     pub(crate) fn memory_used(&self) -> Result<Bytes, Error> {
-        let (dir, usage, cache) = match self {
-            Self::V1 { memory, .. } => (memory, "memory.usage_in_bytes", "total_inactive_file"),
-            Self::V2(dir) => (dir, "memory.current", "inactive_file"),
-        };
-        let usage: u64 = whole(&dir.join(usage))?;
-        let stat = dir.join("memory.stat");
         // The kernel drops the file pages it has not seen used lately first, and most of the others when it must. Counting
         // only the former is what schedulers call the working set.
-        Ok(Bytes(usage.saturating_sub(entry(&stat, cache)?)))
+        self.memory_without(&["inactive_file"])
     }
 
-    /// The page cache that [`Self::memory_used`] counts, and that the kernel drops before it kills. A site's load leaves it out,
-    /// because any file that is read twice adds to it.
-    fn active_cache(&self) -> Result<Bytes, Error> {
-        let (dir, cache) = match self {
-            Self::V1 { memory, .. } => (memory, "total_active_file"),
-            Self::V2(dir) => (dir, "active_file"),
+    /// The memory in use, less these entries of `memory.stat`.
+    fn memory_without(&self, caches: &[&str]) -> Result<Bytes, Error> {
+        let (dir, usage, prefix) = match self {
+            Self::V1 { memory, .. } => (memory, "memory.usage_in_bytes", "total_"),
+            Self::V2(dir) => (dir, "memory.current", ""),
         };
-        entry(&dir.join("memory.stat"), cache).map(Bytes)
+        let (usage, path) = (whole(&dir.join(usage))?, dir.join("memory.stat"));
+        let stat = read(&path)?;
+        let cache = caches.iter().map(|key| entry_of(&path, &stat, &format!("{prefix}{key}")));
+        Ok(Bytes(usage.saturating_sub(cache.sum::<Result<_, _>>()?)))
     }
 
     fn cpu_limit(&self) -> Result<Option<MilliCpu>, Error> {
-        let (quota, period) = match self {
-            Self::V1 { cpu, .. } => (read(&cpu.join("cpu.cfs_quota_us"))?, read(&cpu.join("cpu.cfs_period_us"))?),
-            Self::V2(dir) => {
-                let text = read(&dir.join("cpu.max"))?;
-                let (quota, period) = text.trim().split_once(' ').unwrap_or((text.trim(), "100000"));
-                (quota.to_owned(), period.to_owned())
-            }
+        let file = match self {
+            Self::V1 { cpu, .. } => cpu.join(QUOTA),
+            Self::V2(dir) => dir.join(MAX),
         };
-        let (quota, period) = (quota.trim().parse::<u64>(), period.trim().parse::<u64>());
-        // "max" and -1 are no limit.
-        let (Ok(quota), Ok(period @ 1..)) = (quota, period) else {
-            return Ok(None);
-        };
-        Ok(Some(MilliCpu(u32::try_from(quota.saturating_mul(1000) / period).unwrap_or(u32::MAX))))
+        Ok(CpuQuota::read(&file)?.limit())
     }
 
     pub(crate) fn cpu_time(&self) -> Result<Duration, Error> {
@@ -142,7 +159,10 @@ fn whole(path: &Path) -> Result<u64, Error> {
 
 /// The value of `key` in a file of `key value` lines.
 fn entry(path: &Path, key: &str) -> Result<u64, Error> {
-    let text = read(path)?;
+    entry_of(path, &read(path)?, key)
+}
+
+fn entry_of(path: &Path, text: &str, key: &str) -> Result<u64, Error> {
     let value = text.lines().filter_map(|line| line.split_once(' ')).find(|(name, _)| *name == key);
     let missing = || Error::Cgroup { path: path.to_owned(), source: io::Error::other(format!("`{key}` is missing")) };
     figure(path, value.ok_or_else(missing)?.1.trim())

@@ -1,36 +1,37 @@
 //! Measures what a container's files would cost a move: their size and number, and how fast they change. No content is read.
 
-use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
 
 use godwit_checkpoint::criu::Tree;
+use godwit_layer::{Coverage, Limits, Scanner};
 use godwit_os::disk::measure_changed;
 use godwit_protocol::Bytes;
 use godwit_protocol::site::FileFootprint;
-use nix::sys::statfs::{EXT4_SUPER_MAGIC, XFS_SUPER_MAGIC, statfs};
 use procfs::process::Process;
 
-/// A file that has changed within this time is expected to change before a freeze too.
-const RECENT: Duration = Duration::from_secs(2);
+use crate::migration::file_sync::SyncRoot;
 
 /// The least time over which writes are counted. An operator's offer waits for it, if a file has changed recently.
 pub const WRITE_SAMPLE: Duration = Duration::from_millis(200);
 
-/// Measures these directories of a container, and the writes of its processes if it runs. Blocks.
-pub(crate) fn measure_files(roots: &[PathBuf], pid: Option<u32>) -> FileFootprint {
+/// Measures these trees of a container, and the writes of its processes if it runs. Blocks.
+pub(crate) fn measure_files(roots: &[SyncRoot], pid: Option<u32>) -> FileFootprint {
     let (began, written_before) = (Instant::now(), pid.and_then(written_bytes));
-    let since = SystemTime::now() - RECENT;
+    let limits = Limits::default();
+    // A file that has just changed is expected to change before a freeze too.
+    let since = SystemTime::now() - limits.quiet;
     let (mut sum, mut has_changed) = (FileFootprint::default(), false);
-    for root in roots {
-        let (usage, changed) = measure_changed(root, since);
-        let (untracked_names, untracked_changed) = if is_tracked(root) { (0, 0) } else { (usage.files, changed) };
+    for SyncRoot { path, form } in roots {
+        let (usage, changed) = measure_changed(path, since);
+        let scanner = Scanner::open(path, *form, limits);
+        let coverage = scanner.map_or(Coverage::Nothing, |scanner| scanner.coverage(usage.files, usage.bytes));
         has_changed |= changed > 0;
         sum = sum.plus(FileFootprint {
             size: Bytes(usage.bytes),
             names: usage.files,
             write_rate: Bytes(0),
-            untracked_names,
-            untracked_changed: Bytes(untracked_changed),
+            untracked_names: if coverage < Coverage::NamesAndRanges { usage.files } else { 0 },
+            untracked_changed: Bytes(if coverage < Coverage::Ranges { changed } else { 0 }),
         });
     }
     if let Some(before) = written_before.filter(|_| has_changed) {
@@ -40,11 +41,6 @@ pub(crate) fn measure_files(roots: &[PathBuf], pid: Option<u32>) -> FileFootprin
         sum.write_rate = Bytes(rate.try_into().unwrap_or(u64::MAX));
     }
     sum
-}
-
-/// Whether a freeze learns from the kernel what has changed in a directory, and so need not scan it.
-fn is_tracked(root: &Path) -> bool {
-    statfs(root).is_ok_and(|system| [EXT4_SUPER_MAGIC, XFS_SUPER_MAGIC].contains(&system.filesystem_type()))
 }
 
 /// The bytes that a process tree has dirtied in the page cache or written directly, with those of its reaped children.
@@ -57,6 +53,8 @@ fn written_bytes(pid: u32) -> Option<u64> {
 mod tests {
     use std::fs;
 
+    use godwit_layer::Form;
+
     use super::*;
 
     #[test]
@@ -66,7 +64,7 @@ mod tests {
         fs::write(root.path().join("directory/file"), vec![1; 2 << 20]).unwrap();
         let (size, write_rate) = (Bytes(2 << 20), Bytes(0));
         let expected = FileFootprint { size, names: 2, write_rate, untracked_names: 2, untracked_changed: size };
-        assert_eq!(measure_files(&[root.path().to_owned()], None), expected);
-        assert_eq!(measure_changed(root.path(), SystemTime::now() + RECENT).1, 0);
+        assert_eq!(measure_files(&[SyncRoot { path: root.path().to_owned(), form: Form::Plain }], None), expected);
+        assert_eq!(measure_changed(root.path(), SystemTime::now() + Limits::default().quiet).1, 0);
     }
 }

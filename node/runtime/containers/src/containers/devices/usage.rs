@@ -5,6 +5,7 @@ use std::path::Path;
 
 use godwit_checkpoint::criu::Tree;
 use godwit_checkpoint::inventory::{HeldDevice, Obstacle, held_devices};
+use godwit_layer::Form;
 use godwit_oci::external::ContainerView;
 use godwit_protocol::container::Kind;
 use godwit_protocol::device::{Device, DeviceUser, GPU, HostDevices, Portion};
@@ -18,6 +19,7 @@ use crate::containers::Containers;
 use crate::containers::kept_volumes::is_lasting;
 use crate::containers::needs::NeedsBook;
 use crate::engine::Container;
+use crate::migration::file_sync::SyncRoot;
 use crate::monitor::devices::{self, Measured};
 use crate::monitor::files::measure_files;
 use crate::{Answer, ErrorKind, State};
@@ -40,8 +42,11 @@ impl DeviceOps for Containers {
         Box::pin(within("measure", Some(container), SLOW, async move {
             let found = self.expect_carried(container).await?;
             let deploy = found.spec()?.deploy;
-            let kept = found.volumes.iter().filter(|(at, _)| is_lasting(&deploy, at)).map(|(_, it)| it.clone());
-            let trees = if deploy.kind == Kind::Stateful { found.folders() } else { kept.collect() };
+            let is_stateful = deploy.kind == Kind::Stateful;
+            let layer = found.upper().filter(|_| is_stateful).map(|path| SyncRoot { path, form: Form::Overlay });
+            let volumes = found.volumes.iter().filter(|(at, _)| is_stateful || is_lasting(&deploy, at));
+            let volumes = volumes.map(|(_, path)| SyncRoot { path: path.clone(), form: Form::Plain });
+            let trees = Vec::from_iter(layer.into_iter().chain(volumes));
             let pid = found.pid;
             on_thread(move || Ok(measure_files(&trees, pid))).await
         }))
