@@ -41,6 +41,8 @@ pub(super) struct Stay {
     pub(super) only_to: Option<SiteId>,
     /// A drain or an overload has failed to move the container with its memory, and its next offer allows a restart.
     pub(super) is_restart_due: bool,
+    /// The sites that have declined the container's last offer.
+    pub(super) declines: usize,
 }
 
 impl Site {

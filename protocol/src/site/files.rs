@@ -5,9 +5,9 @@ use crate::capacity::Platform;
 use crate::container::{Kind, Mode, Profile};
 use crate::handoff::Open;
 use crate::handoff::files::{FileMove, MayRestart, RestartOnDrain};
-use crate::id::{ContainerId, SiteId};
+use crate::id::{ContainerId, OfferId, SiteId};
 use crate::record::bid::Reason;
-use crate::record::offer::{Offer, OfferReason};
+use crate::record::offer::{Offer, OfferReason, SECOND_WINDOW};
 use crate::units::{Bytes, Epoch, Millis};
 
 impl Site {
@@ -40,6 +40,23 @@ impl Site {
         };
         self.group_members(leader).any(allows)
             && self.group_members(leader).all(|member| allows(member) || self.is_member_stopped(&member))
+    }
+
+    /// Changes the count of declines, if an offer is this site's own.
+    pub(super) fn count_declines(&mut self, offer: &OfferId, count: impl FnOnce(usize) -> usize) {
+        if let Some(open) = self.offers.get(offer).filter(|open| open.source == self.config.me) {
+            let stay = self.placement.stays.entry(open.body.container).or_default();
+            stay.declines = count(stay.declines);
+        }
+    }
+
+    /// Whether a drain's offer without bids is repeated with a longer window before its container is restarted, because a named
+    /// site has not answered.
+    pub(super) fn awaits_late_site(&self, offer: &Offer) -> bool {
+        let stay = self.placement.stays.get(&offer.container).copied().unwrap_or_default();
+        let is_first = offer.window < SECOND_WINDOW && !stay.is_restart_due;
+        let has_time = offer.why == OfferReason::Drain && self.deadline.is_none();
+        is_first && has_time && stay.declines < offer.named.len() && self.allows_restart(&offer.container, true)
     }
 
     /// Notes that the offer of a drain or an overload has failed. Returns whether an offer with a restart follows at once. The two

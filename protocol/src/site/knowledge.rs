@@ -327,6 +327,7 @@ impl Site {
                     stage: Stage::Bidding,
                 };
                 self.offers.insert(*offer, open);
+                self.count_declines(offer, |_| 0);
                 self.known(body.container, |known| (known.open, known.asked) = (Some(*offer), None));
             }
             Event::BidPlaced { bidder, bid } => self.open(bid.offer, |open| open.bidders.push(*bidder)),
@@ -370,7 +371,8 @@ impl Site {
                 }
             }
             // A removal arrives as a separate `MembershipChanged` event.
-            Event::Punished { sentence: Penalty::Removed, .. } | Event::Declined { .. } => {}
+            Event::Punished { sentence: Penalty::Removed, .. } => {}
+            Event::Declined { offer, .. } => self.count_declines(offer, |count| count + 1),
             Event::ClientChanged { change: ClientChange::Bind { container, clients } } => {
                 let Some(known) = self.containers.get_mut(container) else { return };
                 for entry in known.clients() {
@@ -461,6 +463,10 @@ impl Site {
         if open.body.why.is_elective() {
             self.hold(now, container);
             return self.known(container, |known| known.open = None);
+        }
+        if no_bids && self.awaits_late_site(&open.body) {
+            let tried = Some(Tried { at: now, rest: Millis(0), no_bids });
+            return self.known(container, |known| (known.open, known.tried) = (None, tried));
         }
         // The backoff grows only for offers that repeat automatically. The others answer a client's report or an
         // operator's command.

@@ -168,7 +168,10 @@ impl Pace {
                 let cost_us = basis.map_or(STANDSTILL_MS * 1_000, |basis| basis.facts.cost_us(basis.data));
                 self.slowness.push(now, factor(work_us, cost_us).into());
             }
-            if let Some(Basis { facts, data, .. }) = basis {
+            // A sample of the writes may have caught a burst that had ended by the freeze.
+            if let Some(Basis { facts, data, .. }) = basis
+                && self.last_writes_ms(now, basis) <= spans.standstill().0 / 2
+            {
                 let moves = facts.moves_with(*data, work_us.saturating_mul(UNIT) / self.joint_slowness(now, basis));
                 self.local.entry(offer.container).or_default().moves = moves;
             }
@@ -214,7 +217,11 @@ impl Pace {
             }
             Mode::PreCopy => (memory / PLACED_PER_MS).saturating_add(dirty / link),
         };
-        memory_ms.saturating_add(basis.map_or(0, |basis| basis.data.files.last_writes().0 / link))
+        memory_ms.saturating_add(self.last_writes_ms(now, basis))
+    }
+
+    fn last_writes_ms(&self, now: Time, basis: Option<&Basis>) -> u64 {
+        basis.map_or(0, |basis| basis.data.files.last_writes().0 / self.link(now, basis.link))
     }
 
     /// Predicts a migration in this mode that transfers `size` bytes, of which at most `memory` are memory.

@@ -66,7 +66,9 @@ pub const DISK_FULL: &str = "the disk is full";
 pub fn is_disk_full(reason: &str) -> bool {
     let causes = ["disk is full", "no space left", "quota exceeded", "bytes are needed on", "data exceeds the"];
     let reason = reason.to_lowercase();
-    causes.iter().any(|cause| reason.contains(cause))
+    // The kernel gives the same error at its limits on watches.
+    let is_watch = ["inotify", "epoll"].iter().any(|call| reason.contains(call));
+    !is_watch && causes.iter().any(|cause| reason.contains(cause))
 }
 
 /// Whether a site has declined an offer because its processor has other registers than the container's programs expect.

@@ -179,3 +179,11 @@ fn a_move_that_took_as_long_as_its_connections_predicted_changes_no_prediction()
     crowded.facts.moves = pace.local[&offer().container].moves.clone();
     assert!(predicted(&pace, Mode::Hybrid, &crowded).abs_diff(before) <= 3);
 }
+
+#[test]
+fn a_burst_of_writes_that_had_ended_by_the_freeze_makes_no_later_move_seem_free() {
+    let files = FileFootprint { size: Bytes(1 << 32), write_rate: Bytes(1 << 30), ..FileFootprint::default() };
+    let (mut pace, burst) = (Pace::default(), Basis { data: DataFootprint { files, connections: 0 }, ..nearby(SMALL) });
+    pace.learn(NOW, Mode::Hybrid, &offer(), Some(&burst), &stood(100));
+    assert!(pace.local.get(&offer().container).is_none_or(|local| local.moves.is_empty()));
+}

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::handoff::files::{FileMove, RestartOnDrain};
+use crate::record::offer::SECOND_WINDOW;
 
 pub(super) const DRAIN: Input = Input::Operator(OperatorCommand::Drain(true));
 pub(super) const RESTARTED: Option<FileMove> =
@@ -57,6 +58,29 @@ fn a_drain_restarts_only_a_container_that_allows_it_and_only_after_a_live_move_h
         }
         assert_eq!(made(&effects), None, "it backs off");
         assert_eq!(made(&bench.later(30_001).on(Input::Tick)).unwrap().1, None);
+    }
+}
+
+#[test]
+fn a_drain_gives_a_silent_site_more_time_before_it_restarts_a_container() {
+    for declines in [false, true] {
+        let mut bench = owner();
+        bench.hears(1, 1);
+        bench
+            .sees(Event::ContainerTagged { container: id(1), attributes: Attributes::default().with(&RestartOnDrain) });
+        let (first, _) = made(&bench.on(DRAIN)).unwrap();
+        bench.opens(7, ME, first.clone());
+        for site in first.named.iter().filter(|_| declines) {
+            bench.sees(Event::Declined { offer: offer_id(7), site: *site, reason: Reason::Memory });
+        }
+        bench.sees(Event::Ended { offer: offer_id(7), reason: EndReason::NoBids });
+        let mut next = made(&bench.later(1).on(Input::Tick)).unwrap();
+        if !declines {
+            assert_eq!((next.0.window, next.1), (SECOND_WINDOW, None));
+            bench.keeps(8, &next.0, EndReason::NoBids);
+            next = made(&bench.later(1).on(Input::Tick)).unwrap();
+        }
+        assert_eq!(next.1, RESTARTED);
     }
 }
 

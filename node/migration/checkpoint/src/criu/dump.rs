@@ -55,9 +55,10 @@ impl Dump {
         self.external.push(format!("{SUPERVISOR}{}", supervisor.display()));
     }
 
-    /// Has CRIU write the [bundle of connections](super::socket_bundle) itself, if the terms allow one.
+    /// Has CRIU write the [bundle of connections](super::socket_bundle) itself, if the terms allow one. A verifier would
+    /// have to unpack it again.
     pub fn bundle_sockets(&mut self, terms: Terms) {
-        self.external.extend(terms.bundles_sockets.then(|| SOCKET_BUNDLE.to_owned()));
+        self.external.extend((terms.bundles_sockets && !terms.is_verified).then(|| SOCKET_BUNDLE.to_owned()));
     }
 
     /// Names the pages of libraries that a task shares with its parent, if the terms allow that, and does not copy them.

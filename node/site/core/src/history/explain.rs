@@ -71,7 +71,7 @@ impl History {
             self.offers.get(offer).filter(|entry| entry.bids.is_empty() && entry.body.window < SECOND_WINDOW)?;
         let mut awaited = entry.body.named.iter().filter(|site| only_target.is_none_or(|only| only == **site));
         let is_silent = awaited.any(|site| entry.declines.iter().all(|(other, _)| other != site));
-        (is_silent && entry.last_abort.is_none()).then_some(entry.state)
+        (is_silent && (entry.ended.is_none() || entry.ended_without_bids)).then_some(entry.state)
     }
 
     fn bidder(&self, entry: &Entry, rank: u32, site: &SiteId) -> ExplainedSite {

@@ -96,6 +96,7 @@ struct Entry {
     ended: Option<String>,
     /// Whether the offer has failed because the other site fell silent.
     ended_by_silence: bool,
+    ended_without_bids: bool,
     last_abort: Option<Reason>,
     silence: Silence,
     /// The target's report, completed by `silence`.
@@ -308,6 +309,7 @@ impl History {
                     EndReason::NoneLeft(last) => format!("no bidder is left: {}", say(last)),
                     EndReason::Aborted(reason) => format!("the source ended it: {}", say(reason)),
                 };
+                entry.ended_without_bids = *reason == EndReason::NoBids;
                 entry.ended_by_silence =
                     matches!(reason, EndReason::NoneLeft(Reason::Silent) | EndReason::Aborted(Reason::Silent));
                 entry.end(time, why);
@@ -515,6 +517,7 @@ impl History {
             state: OfferState::Bidding,
             ended: None,
             ended_by_silence: false,
+            ended_without_bids: false,
             last_abort: None,
             ways: Vec::new(),
             links: BTreeMap::new(),

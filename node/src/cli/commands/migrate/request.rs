@@ -31,7 +31,8 @@ pub(super) async fn offer_when_settled(
     let flag = args.force.then_some("force").or(args.restart.then_some("restart"));
     let query = Vec::from_iter(flag.map(|flag| (flag, true.to_string())));
     // The offer that was in the way may have ended before the container is read.
-    let mut tries_again = !args.no_wait;
+    let (mut tries_again, end) = (!args.no_wait, tokio::time::Instant::now() + EARLIER_MOVE_WAIT);
+    let mut awaited = None;
     loop {
         let conflict = match api.post_with(&["v1", "containers", container, "migrate"], &query, request).await {
             Err(ApiError::Refused(problem)) if problem.kind == Kind::Conflict => problem,
@@ -40,14 +41,15 @@ pub(super) async fn offer_when_settled(
         let now: ContainerView = api.get(&["v1", "containers", container], &[]).await?;
         match (now.offer, request.to.as_ref().or(request.prefer.as_ref())) {
             (None, Some(site)) if site_named(api, site).await? == now.owner => return Ok(None),
-            _ if !std::mem::take(&mut tries_again) => return Err(ApiError::Refused(conflict)),
-            (Some(open), _) => {
+            // A move may take a second offer, and other commands may wait too.
+            (Some(open), _) if !args.no_wait && awaited.replace(open) != Some(open) => {
                 let bar = out.progress(&format!("{} is moving already: offer {}", now.name, short(&open)));
-                let ended = tokio::time::timeout(EARLIER_MOVE_WAIT, poll_end(api, open)).await;
+                let ended = tokio::time::timeout_at(end, poll_end(api, open)).await;
                 bar.finish_and_clear();
                 ended.map_err(|_| ApiError::Refused(conflict))??;
             }
-            (None, _) => {}
+            _ if std::mem::take(&mut tries_again) => {}
+            _ => return Err(ApiError::Refused(conflict)),
         }
     }
 }
