@@ -8,6 +8,7 @@ use godwit_tests::workload::{IMAGE, Workload};
 use godwit_tests::{Mesh, Node};
 
 use super::{COPIED, NAME, RARELY, Scene, UNCOPIED, docker_mesh, runc_mesh, small};
+use crate::applying::MAKE_IMAGE;
 
 /// Reboots the owner, and runs a script there before Godwit starts. Without a quorum no takeover precedes its return.
 fn reboot(scene: &Scene, bystander: &Node, script: &str) -> Result<()> {
@@ -45,20 +46,33 @@ fn a_rebooted_owner_restarts_from_a_writable_layer_that_is_newer_than_the_checkp
 #[test]
 fn a_rebooted_owner_keeps_its_memory_while_its_standby_is_being_replaced() -> Result<()> {
     let mesh = docker_mesh()?;
-    let scene = Scene::new(&mesh, &Load::new(NAME, 64), RARELY)?;
-    scene.owner.site().sync()?;
+    let (owner, host) = (mesh.node(1), mesh.node(1).site());
+    host.shell(&MAKE_IMAGE.replace("which ", "which head "))?;
+    host.shell(&format!(
+        "godwit deploy --name {NAME} shell -- sleep infinity
+        godwit exec {NAME} -- sh -c 'head -c 32M /dev/urandom >/file; echo kept >/dev/shm/memory'
+        sync; godwit update {NAME} --on-site-loss resume --checkpoint-every {RARELY}"
+    ))?;
+    let first = mesh.standby(owner, NAME)?;
     // The next standby's first copy would take minutes.
-    scene.owner.throttle("2mbit")?;
-    scene.standby.say(&["drain", "--no-wait"])?;
-    mesh.until("another standby is appointed", LONG, |_| {
-        let protection = scene.owner.line(NAME)?["protection"].take();
-        ensure!(protection["standby_name"].as_str().is_some_and(|name| name != scene.standby.name), "{protection}");
-        Ok(())
+    let mut others = mesh.nodes.iter().filter(|node| node.name != owner.name && node.name != first.name);
+    others.try_for_each(|node| node.throttle("1mbit"))?;
+    first.say(&["drain", "--no-wait"])?;
+    let next = mesh.until("another standby is appointed", LONG, |_| {
+        let protection = owner.line(NAME)?["protection"].take();
+        let name = protection["standby_name"].as_str().filter(|name| *name != first.name);
+        mesh.named(name.with_context(|| protection.to_string())?)
     })?;
-    scene.standby.say(&["drain", "--off"])?;
-    reboot(&scene, scene.fourth(), "true")?;
-    scene.fourth().power_on()?;
-    scene.continues_from(&scene.copied)
+    first.say(&["drain", "--off"])?;
+
+    mesh.bystander(&[owner, first, next]).power_off()?;
+    owner.power_off()?;
+    host.lab().power_on(host)?;
+    owner.start()?;
+    let read = ["exec", NAME, "--", "sh", "-c", "cat /dev/shm/memory || true"];
+    let memory = mesh.until("the container runs", LONG, |_| owner.show(&read))?;
+    ensure!(memory.trim() == "kept", "it has lost its memory\n{}", mesh.explain());
+    Ok(())
 }
 
 /// A missing program fails each start, and containerd's image store names no layer of a container that does not run.
