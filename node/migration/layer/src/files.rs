@@ -206,11 +206,9 @@ pub fn prefetch(file: &File, cell: u64) {
 }
 
 /// As [`read_cell`], and drops from the page cache what only this read has brought there. A volume that is larger than the memory
-/// would otherwise push out the pages that the site's containers use.
+/// would otherwise push out the pages that the site's containers use. And a cached page pins its file's inode, which counts against the
+/// container's memory limit: the kernel would kill a container with many small files.
 pub fn read_cell_uncached<'a>(file: &File, content: &Content, cell: u64, buffer: &'a mut [u8]) -> io::Result<&'a [u8]> {
-    if content.size < CHUNK {
-        return read_cell(file, content, cell, buffer);
-    }
     let mapping = Mapping::new(file, cell * CHUNK, content.cell_length(cell), ProtFlags::READ);
     let cached = mapping.and_then(|mapping| mapping.cached()).unwrap_or_default();
     // Pages that were read ahead would count as the container's at the next chunk.

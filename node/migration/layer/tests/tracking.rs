@@ -354,20 +354,26 @@ fn successive_checkpoints_follow_names_that_come_and_go() {
 #[test]
 fn a_scan_leaves_the_page_cache_as_it_was() {
     let (_disk, root, database) = volume();
-    database.sync_all().unwrap();
-    rustix::fs::fadvise(&database, 8 << 20, None, rustix::fs::Advice::DontNeed).unwrap();
-    let cached = || {
-        let mut pages = vec![0; (32 << 20) / rustix::param::page_size()];
+    let small = File::open(root.join("small/7")).unwrap();
+    for (file, from) in [(&database, 8 << 20), (&small, 0)] {
+        file.sync_all().unwrap();
+        rustix::fs::fadvise(file, from, None, rustix::fs::Advice::DontNeed).unwrap();
+    }
+    let cached = |file: &File| {
+        let length = usize::try_from(file.metadata().unwrap().len()).unwrap();
+        let mut pages = vec![0; length.div_ceil(rustix::param::page_size())];
         // SAFETY: the kernel chooses the address, and writes one byte for each page.
         unsafe {
-            let start = mmap(std::ptr::null_mut(), 32 << 20, ProtFlags::READ, MapFlags::SHARED, &database, 0).unwrap();
-            assert_eq!(libc::mincore(start, 32 << 20, pages.as_mut_ptr()), 0);
+            let start = mmap(std::ptr::null_mut(), length, ProtFlags::READ, MapFlags::SHARED, file, 0).unwrap();
+            assert_eq!(libc::mincore(start, length, pages.as_mut_ptr()), 0);
         }
         pages.iter().filter(|page| *page & 1 == 1).count() * rustix::param::page_size()
     };
-    let before = cached();
+    let before = cached(&database);
     assert!(Scanner::open(&root, Form::Plain, limits()).unwrap().scan(Moment::Running).unwrap().bytes_read > 32 << 20);
-    assert!(before <= 12 << 20 && cached() < before + (4 << 20), "{before} bytes were cached, and {} are", cached());
+    let after = cached(&database);
+    assert!(before <= 12 << 20 && after < before + (4 << 20), "{before} bytes were cached, and {after} are");
+    assert_eq!(cached(&small), 0);
 }
 
 /// A miss ends tracking for the whole process, so each such test has a process of its own, as under nextest.
