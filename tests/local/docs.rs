@@ -244,6 +244,15 @@ fn the_readme_repeats_the_measured_figures_exactly() {
         sizes.map(|mb| downtime(&format!("docker checkpoint + tar + scp + create + start | {mb}"))).join(" | "),
         format!("PostgreSQL under pgbench is frozen for {}", downtime("PostgreSQL under pgbench")),
         line("An idle site: "),
+        [
+            "the base case",
+            "a file of 4 GB with ten synced writes a second",
+            "200,000 unchanged files",
+            "1,000 open connections",
+            "10,000 open connections",
+        ]
+        .map(downtime)
+        .join(" | "),
     ];
     for headline in headlines {
         assert!(readme.contains(&headline), "{README} must repeat from {FIGURES}: {headline}");
