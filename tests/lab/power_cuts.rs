@@ -62,13 +62,19 @@ impl Scene {
         let lost = Vec::from_iter(acknowledged.iter().filter(|value| !kept.contains(value)));
         let owner = mesh.one_copy(NAME).context(what.clone())?.owner_name;
         let has_memory = workload.count()?.instance == before;
-        eprintln!("{what}: {}, at {owner}, with its memory: {has_memory}", ended.state);
+        eprintln!(
+            "{what}: {}, at {owner}, with its memory: {has_memory}, recorded: {}",
+            ended.state, ended.lost_memory
+        );
         let explained = |why: String| mesh.explained(anyhow!("{what}: {why}"));
         ensure!(lost.is_empty(), explained(format!("it has lost the acknowledged writes {lost:?}")));
-        // A cut after the move's end is a reboot like any other.
         let is_recorded = ended.lost_memory;
         ensure!(!(is_recorded && has_memory), explained("the ledger records a loss that is none".into()));
-        ensure!(has_memory || is_recorded || owner == victim.name, explained("a loss is not recorded".into()));
+        // A cut after the move's end is a reboot like any other.
+        let was_over = ended.state == "done" && owner == victim.name;
+        ensure!(has_memory || is_recorded || was_over, explained("a loss is not recorded".into()));
+        let shown = observer.line(NAME)?["memory_loss"].take();
+        ensure!(shown.is_null() != is_recorded, explained(format!("`ps` shows the loss {shown}")));
         mesh.until("the owner has no problem", LONG, |_| mesh.named(&owner)?.show(&["health"])).context(what)?;
         Ok(has_memory)
     }

@@ -28,6 +28,9 @@ const FORCE_REMEDY: &str = "`godwit migrate --force` tries an older kernel, whic
 
 /// The remedies for a failed offer, derived from its declines.
 pub fn remedies(offer: &OfferView) -> Option<String> {
+    if offer.lost_memory {
+        return Some("move it again once `godwit ps` shows it running".to_owned());
+    }
     if offer.bids.is_empty() && offer.declines.is_empty() {
         return Some("no answer came in time: `godwit sites` shows which sites are up, and their load".to_owned());
     }

@@ -76,7 +76,7 @@ pub struct OfferView {
     /// Whether the container's processes move with their memory.
     #[serde(default)]
     pub carries_memory: bool,
-    /// Whether the container has ended at the target before the transfer did, so that the move has lost its memory.
+    /// Whether the container has ended with its source, or at the target before the transfer did, so that the move has lost its memory.
     #[serde(default)]
     pub lost_memory: bool,
     /// The names of the sites that may bid, and from which the container could not return with its memory.

@@ -101,7 +101,7 @@ pub struct TakeoverView {
     pub possible_second_copy: bool,
 }
 
-/// The last time that a container which was to resume was restarted without its memory.
+/// The last time that a container which was to resume, after a takeover or a move, was restarted without its memory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct MemoryLossView {
     /// Id of the record by which the site got the container, for `godwit timeline`.

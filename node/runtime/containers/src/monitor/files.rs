@@ -1,27 +1,26 @@
 //! Measures what a container's files would cost a move: their size and number, and how fast they change. No content is read.
 
+use std::path::PathBuf;
 use std::time::{Duration, Instant, SystemTime};
 
 use godwit_checkpoint::criu::Tree;
-use godwit_layer::{Coverage, Limits, Scanner};
+use godwit_layer::{Coverage, Form, Limits, Scanner};
 use godwit_os::disk::measure_changed;
 use godwit_protocol::Bytes;
 use godwit_protocol::site::FileFootprint;
 use procfs::process::Process;
 
-use crate::migration::file_sync::SyncRoot;
-
 /// The least time over which writes are counted. An operator's offer waits for it, if a file has changed recently.
 pub const WRITE_SAMPLE: Duration = Duration::from_millis(200);
 
 /// Measures these trees of a container, and the writes of its processes if it runs. Blocks.
-pub(crate) fn measure_files(roots: &[SyncRoot], pid: Option<u32>) -> FileFootprint {
+pub(crate) fn measure_files(roots: &[(PathBuf, Form)], pid: Option<u32>) -> FileFootprint {
     let (began, written_before) = (Instant::now(), pid.and_then(written_bytes));
     let limits = Limits::default();
     // A file that has just changed is expected to change before a freeze too.
     let since = SystemTime::now() - limits.quiet;
     let (mut sum, mut has_changed) = (FileFootprint::default(), false);
-    for SyncRoot { path, form } in roots {
+    for (path, form) in roots {
         let (usage, changed) = measure_changed(path, since);
         let scanner = Scanner::open(path, *form, limits);
         let coverage = scanner.map_or(Coverage::Nothing, |scanner| scanner.coverage(usage.files, usage.bytes));
@@ -53,8 +52,6 @@ fn written_bytes(pid: u32) -> Option<u64> {
 mod tests {
     use std::fs;
 
-    use godwit_layer::Form;
-
     use super::*;
 
     #[test]
@@ -64,7 +61,7 @@ mod tests {
         fs::write(root.path().join("directory/file"), vec![1; 2 << 20]).unwrap();
         let (size, write_rate) = (Bytes(2 << 20), Bytes(0));
         let expected = FileFootprint { size, names: 2, write_rate, untracked_names: 2, untracked_changed: size };
-        assert_eq!(measure_files(&[SyncRoot { path: root.path().to_owned(), form: Form::Plain }], None), expected);
+        assert_eq!(measure_files(&[(root.path().to_owned(), Form::Plain)], None), expected);
         assert_eq!(measure_changed(root.path(), SystemTime::now() + Limits::default().quiet).1, 0);
     }
 }

@@ -8,6 +8,7 @@ mod devices;
 mod explain;
 mod fleets;
 mod groups;
+mod losses;
 mod moves;
 mod outage;
 mod shared_map;
@@ -32,7 +33,7 @@ use godwit_protocol::policy::Policy;
 use godwit_protocol::policy::facts::Omissions;
 use godwit_protocol::policy::score::Scorecard;
 use godwit_protocol::record::bid::{Bid, Reason};
-use godwit_protocol::record::done::{Done, MemoryLost, Spans};
+use godwit_protocol::record::done::{Done, Spans};
 use godwit_protocol::record::membership::Change;
 use godwit_protocol::record::offer::Offer;
 use godwit_protocol::returns::Returning;
@@ -55,6 +56,8 @@ const STEPS_MAX: usize = 256;
 pub struct History {
     offers: SharedMap<OfferId, Entry>,
     order: Arc<VecDeque<OfferId>>,
+    /// The last offer of each live container.
+    last_offers: SharedMap<ContainerId, OfferId>,
     /// Names of the members, past ones too.
     sites: SharedMap<SiteId, String>,
     /// Names of the containers, and of those in `retired`.
@@ -103,6 +106,8 @@ struct Entry {
     done: Option<Done>,
     /// Whether the target reports that the container has ended before all its memory had arrived.
     lost_memory: bool,
+    /// Whether the source's copy has ended with its machine.
+    has_source_rebooted: bool,
     steps: Vec<Moment>,
 }
 
@@ -156,6 +161,7 @@ impl History {
 
     /// Lets a name be forgotten once enough later containers are removed.
     fn retire_name(&mut self, container: ContainerId) {
+        self.last_offers.remove(&container);
         let retired = Arc::make_mut(&mut self.retired);
         retired.push_back(container);
         if retired.len() > RETIRED_MAX
@@ -206,11 +212,7 @@ impl History {
             if let godwit_protocol::Message::Abort(abort) = record.body.message.untagged() {
                 self.at(abort.offer, |entry| entry.last_abort = Some(abort.reason.clone()));
             }
-            if let godwit_protocol::Message::Done(done) = record.body.message.untagged()
-                && record.body.message.attributes().has::<MemoryLost>()
-            {
-                self.at(done.offer, |entry| entry.lost_memory = entry.body.needs.criu > 0 && !entry.tags.restarts);
-            }
+            self.note_loss(&record.body.message);
         }
     }
 
@@ -218,7 +220,10 @@ impl History {
     pub fn committed(&mut self, time: Time, event: &Event) {
         match event {
             Event::Registered { register, .. } => self.name_container(register.container, register.name.as_str()),
-            Event::Opened { offer, source, body, closes } => self.open(time, *offer, *source, body, *closes),
+            Event::Opened { offer, source, body, closes } => {
+ self.last_offers.insert(body.container, *offer);
+ self.open(time, *offer, *source, body, *closes);
+}
             Event::BidPlaced { bidder, bid } => {
                 let noted = self.bidding.iter().find(|(offer, site, _)| (*offer, site) == (bid.offer, bidder));
                 let (devices, link) = noted.map_or((None, None), |(.., its)| (its.get::<BidDevices>(), its.get()));
@@ -524,6 +529,7 @@ impl History {
             silence: Silence::since(time),
             done: None,
             lost_memory: false,
+            has_source_rebooted: false,
             steps: Vec::new(),
         };
         let one_way: String =
@@ -565,7 +571,8 @@ impl Entry {
     }
 
     fn end(&mut self, time: Time, why: String) {
-        self.state = OfferState::Ended;
+        (self.state, self.lost_memory) = (OfferState::Ended, self.has_source_rebooted);
+        let why = if self.lost_memory { losses::SOURCE_REBOOTED.to_owned() } else { why };
         self.push("ended", time, self.source, why.clone());
         self.ended = Some(why);
     }

@@ -12,9 +12,11 @@ use godwit_daemon_core::replica::Left;
 use godwit_ledger::replica::Effect as ReplicaEffect;
 use godwit_options::clock::now;
 use godwit_options::error::chain;
+use godwit_protocol::attributes::Attributes;
 use godwit_protocol::effect::{Effect, Notice as Told, What};
 use godwit_protocol::handoff::direct::DirectMessage;
 use godwit_protocol::handoff::{Action, JournalEntry};
+use godwit_protocol::record::done::MemoryLost;
 use godwit_protocol::record::evidence::Evidence;
 use godwit_protocol::{Message, OfferId, Signed};
 use tracing::{debug, warn};
@@ -22,6 +24,23 @@ use tracing::{debug, warn};
 use super::{Host, actors, early, orders};
 
 impl Host {
+    /// Marks a source's `Abort` if a reboot has ended the container. A sleeper outlasts that, and a protected container's recovery
+    /// has a record of its own.
+    fn with_lost_memory(&self, message: Message) -> Message {
+        let (state, context) = (self.core.ledger.committed(), &self.context);
+        let Message::Abort(abort) = message.untagged() else { return message };
+        let ours = state.offer(&abort.offer).filter(|auction| auction.source == context.me);
+        let is_lost = ours.map(|auction| auction.body.container).is_some_and(|id| {
+            let may_resume = context.sleepers().is_asleep(&id) || state.protected(&id).is_some();
+            !may_resume && (context.has_rebooted() || context.ended().has(&id))
+        });
+        if !is_lost {
+            return message;
+        }
+        let attributes = message.attributes().clone().merged(&Attributes::default().with(&MemoryLost));
+        message.with_attributes(attributes)
+    }
+
     /// Performs one effect of the replica.
     pub(super) fn perform(&mut self, effect: ReplicaEffect) -> Result<(), Fatal> {
         if godwit_daemon_core::replica::takes_disk_space(&effect) {
@@ -64,7 +83,7 @@ impl Host {
                 Effect::Append(message) => {
                     early::announce_resume(&self.core, &self.access.gateway, &message);
                     let is_offer = matches!(message.untagged(), Message::Offer(_));
-                    let message = self.with_stopped_members(message);
+                    let message = self.with_lost_memory(self.with_stopped_members(message));
                     let id = acting::call(actors::of_effect(&self.context, &message), || self.core.append(message))?;
                     if is_offer {
                         offers.push(id.into());

@@ -19,7 +19,6 @@ use crate::containers::Containers;
 use crate::containers::kept_volumes::is_lasting;
 use crate::containers::needs::NeedsBook;
 use crate::engine::Container;
-use crate::migration::file_sync::SyncRoot;
 use crate::monitor::devices::{self, Measured};
 use crate::monitor::files::measure_files;
 use crate::{Answer, ErrorKind, State};
@@ -43,9 +42,9 @@ impl DeviceOps for Containers {
             let found = self.expect_carried(container).await?;
             let deploy = found.spec()?.deploy;
             let is_stateful = deploy.kind == Kind::Stateful;
-            let layer = found.upper().filter(|_| is_stateful).map(|path| SyncRoot { path, form: Form::Overlay });
+            let layer = found.upper().filter(|_| is_stateful).map(|path| (path, Form::Overlay));
             let volumes = found.volumes.iter().filter(|(at, _)| is_stateful || is_lasting(&deploy, at));
-            let volumes = volumes.map(|(_, path)| SyncRoot { path: path.clone(), form: Form::Plain });
+            let volumes = volumes.map(|(_, path)| (path.clone(), Form::Plain));
             let trees = Vec::from_iter(layer.into_iter().chain(volumes));
             let pid = found.pid;
             on_thread(move || Ok(measure_files(&trees, pid))).await
