@@ -20,11 +20,11 @@ pub struct Done {
     pub late_root: Hash,
 }
 
-/// The attribute of a `Done` whose container has ended at the target before the transfer did, and so has lost its memory.
+/// The attribute of a `Done` or an `Abort` whose container has ended at that record's site during its move, and so has lost its memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemoryLost;
 
-// Asserted by the offer's winner, in its `Done`.
+// Asserted by the offer's winner, in its `Done`; or its source, in an `Abort`.
 // Checked by nobody: no rule depends on it, but the commands that wait for the move fail by it.
 impl Tag for MemoryLost {
     const TAG: u16 = 192;
