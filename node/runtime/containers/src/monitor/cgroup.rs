@@ -15,6 +15,9 @@ const MAX: &str = "cpu.max";
 const QUOTA: &str = "cpu.cfs_quota_us";
 const PERIOD: &str = "cpu.cfs_period_us";
 
+/// The entries of `memory.stat` that make up the page cache. In v1 those with the prefix `total_` include the cgroups below.
+pub(crate) const PAGE_CACHE: [&str; 2] = ["inactive_file", "active_file"];
+
 /// The CPU time that a cgroup may use in each period.
 pub(crate) struct CpuQuota {
     pub quota_us: Option<u64>,
@@ -89,8 +92,7 @@ impl Cgroup {
             cpu_total: self.cpu_limit()?.map_or(host.cpu_total, |limit| limit.min(host.cpu_total)),
             cpu_time: self.cpu_time()?,
             memory_total: self.memory_limit()?.map_or(host.memory_total, |limit| limit.min(host.memory_total)),
-            // Any file that is read twice adds to the active cache, which the kernel drops before it kills.
-            memory_used: self.memory_without(&["inactive_file", "active_file"])?,
+            memory_used: self.memory_used()?,
         })
     }
 
@@ -110,22 +112,16 @@ impl Cgroup {
         }
     }
 
-    /// The working set: without the page cache that was not used lately.
+    /// The memory in use without the page cache, which the kernel drops before it kills. The active part is left out too, because
+    /// any file that is read twice adds to it, as in a move.
     pub(crate) fn memory_used(&self) -> Result<Bytes, Error> {
-        // The kernel drops the file pages it has not seen used lately first, and most of the others when it must. Counting
-        // only the former is what schedulers call the working set.
-        self.memory_without(&["inactive_file"])
-    }
-
-    /// The memory in use, less these entries of `memory.stat`.
-    fn memory_without(&self, caches: &[&str]) -> Result<Bytes, Error> {
         let (dir, usage, prefix) = match self {
             Self::V1 { memory, .. } => (memory, "memory.usage_in_bytes", "total_"),
             Self::V2(dir) => (dir, "memory.current", ""),
         };
         let (usage, path) = (whole(&dir.join(usage))?, dir.join("memory.stat"));
         let stat = read(&path)?;
-        let cache = caches.iter().map(|key| entry_of(&path, &stat, &format!("{prefix}{key}")));
+        let cache = PAGE_CACHE.iter().map(|key| entry_of(&path, &stat, &format!("{prefix}{key}")));
         Ok(Bytes(usage.saturating_sub(cache.sum::<Result<_, _>>()?)))
     }
 

@@ -19,7 +19,7 @@ use super::{DockerRuntime, LABEL_CONTAINER};
 use crate::ErrorKind;
 use crate::blocking::on_thread;
 use crate::engine::UsageCounters;
-use crate::monitor::cgroup::Cgroup;
+use crate::monitor::cgroup::{Cgroup, PAGE_CACHE};
 
 /// The engine answers within milliseconds, unless the container's shim hangs: then never.
 const ANSWERING: Duration = Duration::from_secs(3);
@@ -106,11 +106,11 @@ impl DockerRuntime {
         if let Some(cgroup) = self.inspect_id(&id).await.ok().and_then(|found| ContainerCgroup::of(&id, found.pid?)) {
             self.cgroups.lock().insert(id, cgroup);
         }
-        Some(UsageCounters { container, cpu_time: cpu_time(&stats), memory: working_set(memory) })
+        Some(UsageCounters { container, cpu_time: cpu_time(&stats), memory: memory_used(memory) })
     }
 
     pub(super) async fn memory_of(&self, id: &str) -> Result<Bytes, ErrorKind> {
-        Ok(self.stats(id).await?.memory_stats.as_ref().map_or(Bytes(0), working_set))
+        Ok(self.stats(id).await?.memory_stats.as_ref().map_or(Bytes(0), memory_used))
     }
 
     /// One look, without the second that the engine waits for a difference.
@@ -126,10 +126,10 @@ fn cpu_time(stats: &ContainerStatsResponse) -> Duration {
     Duration::from_nanos(usage.and_then(|usage| usage.total_usage).unwrap_or(0))
 }
 
-/// Without the file pages that the kernel drops first; the key depends on the version of cgroups.
-fn working_set(memory: &ContainerMemoryStats) -> Bytes {
-    let stat = |key| memory.stats.as_ref().and_then(|stats| stats.get(key).copied());
-    let cache = stat("total_inactive_file").or_else(|| stat("inactive_file")).unwrap_or(0);
+/// The memory in use without the page cache, from Docker's figures.
+fn memory_used(memory: &ContainerMemoryStats) -> Bytes {
+    let stat = |key: &str| memory.stats.as_ref().and_then(|stats| stats.get(key).copied());
+    let cache = PAGE_CACHE.iter().filter_map(|key| stat(&format!("total_{key}")).or_else(|| stat(key))).sum();
     Bytes(memory.usage.unwrap_or(0).saturating_sub(cache))
 }
 
@@ -171,8 +171,9 @@ mod tests {
 
     #[test]
     fn memory_is_counted_without_page_cache() {
-        let of = |stats: serde_json::Value| working_set(&serde_json::from_value(stats).unwrap());
-        let v1 = json!({"usage": 100, "stats": {"total_inactive_file": 30, "inactive_file": 10}});
+        let of = |stats: serde_json::Value| memory_used(&serde_json::from_value(stats).unwrap());
+        let v1 =
+            json!({"usage": 100, "stats": {"total_inactive_file": 20, "total_active_file": 10, "inactive_file": 10}});
         assert_eq!(of(v1), Bytes(70));
         assert_eq!(of(json!({"usage": 100, "stats": {"inactive_file": 10}})), Bytes(90));
         assert_eq!(of(json!({})), Bytes(0));
@@ -192,9 +193,11 @@ mod tests {
     #[test]
     fn a_cgroup_has_figures_until_its_first_process_exits() {
         let (dir, container) = (tempfile::tempdir().unwrap(), ContainerId([1; 16]));
-        for (file, text) in
-            [("memory.current", "100"), ("memory.stat", "inactive_file 30"), ("cpu.stat", "usage_usec 5")]
-        {
+        for (file, text) in [
+            ("memory.current", "100"),
+            ("memory.stat", "inactive_file 20\nactive_file 10"),
+            ("cpu.stat", "usage_usec 5"),
+        ] {
             std::fs::write(dir.path().join(file), text).unwrap();
         }
         let mut first = std::process::Command::new("sleep").arg("60").spawn().unwrap();
