@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use godwit_api::view::{ContainerState, ContainerView, EndCause, OfferView};
+use godwit_api::view::{ContainerState, ContainerView, EndCause, OfferState, OfferView};
 use godwit_os::deadline::scaled;
 use godwit_project::client::ApiClient;
 use godwit_project::terminal::error::{ApiError, CliError};
@@ -87,7 +87,12 @@ pub async fn lossy_moves(api: &ApiClient) -> Result<Vec<OfferView>, ApiError> {
 
 fn loss(offer: &OfferView) -> String {
     let (name, site) = (&offer.container_name, offer.winner_name.as_deref().unwrap_or_default());
-    format!("{name} has lost its memory in the move to {site}: it ended before the transfer did")
+    match offer.state {
+        OfferState::Ended => {
+            format!("{name} has lost its memory at {}, which rebooted during its move", offer.source_name)
+        }
+        _ => format!("{name} has lost its memory in the move to {site}: it ended before the transfer did"),
+    }
 }
 
 fn describe(losses: &[String]) -> String {

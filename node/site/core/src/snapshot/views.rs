@@ -205,7 +205,11 @@ impl Snapshot {
             protection: self.protection(&leader, self.state.container(&leader).unwrap_or(known), states),
             backup: states.backups().get(id).cloned(),
             takeover: self.takeover(&leader),
-            memory_loss: self.memory_loss(&leader).or_else(|| self.history.memory_loss(&leader)),
+            memory_loss: self
+                .memory_loss(&leader)
+                .into_iter()
+                .chain(self.history.memory_loss(&leader))
+                .max_by_key(|loss| loss.at_ms),
             project: self
                 .state
                 .container_attributes(id)
