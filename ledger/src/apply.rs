@@ -17,6 +17,7 @@ mod fleet_members;
 mod fleets;
 mod groups;
 mod handoff;
+mod in_step;
 mod lan;
 mod membership;
 mod operators;

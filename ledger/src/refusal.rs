@@ -262,6 +262,10 @@ pub enum Refusal {
     JustRefuted,
     #[error("the checkpoint is not by an owner during this standby's term")]
     StaleCheckpoint,
+    #[error("the copy is stale: it may lack writes that were acknowledged")]
+    StaleCopy,
+    #[error("another statement on the container's copies has come first")]
+    StatusOvertaken,
     #[error("the checkpoint's signature is invalid")]
     CheckpointForged,
     #[error("the container did not run at its last checkpoint")]

@@ -66,11 +66,15 @@ pub enum Bug {
     ClaimBlocksVolume,
     /// The ledger forgets whose site a former member was, so the volumes that it has declared hold no name.
     ForgetVolumesOperator,
+    /// An owner acknowledges writes without its standby before its record of the stale copy has committed.
+    GoOnBeforeStaleCommits,
+    /// The ledger accepts a takeover from a stale copy.
+    TakeOverStaleCopy,
 }
 
 impl Bug {
     /// All of them.
-    pub const ALL: [Self; 30] = [
+    pub const ALL: [Self; 32] = [
         Self::SpeakBeforeSync,
         Self::ReceiptTwice,
         Self::QuorumOffByOne,
@@ -101,6 +105,8 @@ impl Bug {
         Self::NoShareOfClients,
         Self::ClaimBlocksVolume,
         Self::ForgetVolumesOperator,
+        Self::GoOnBeforeStaleCommits,
+        Self::TakeOverStaleCopy,
     ];
 }
 

@@ -69,6 +69,9 @@ pub const LABEL_CASE_RULES: u16 = 5;
 /// neither a claim on a volume nor a replaced key takes anything from it.
 pub const STRANGER_RULES: u16 = 5;
 
+/// The first rules that record which standby has all acknowledged writes, and refuse a takeover by any other.
+pub const IN_STEP_RULES: u16 = 6;
+
 /// The oldest rules under which a site of this release does all its work.
 pub const OLDEST_RUN_RULES: u16 = 5;
 

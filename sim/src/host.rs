@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ed25519_dalek::SigningKey;
 use godwit_ledger::author::Author;
 use godwit_ledger::block::Height;
+use godwit_ledger::failover::gates::Gates;
 use godwit_ledger::failover::{Failover, Now};
 use godwit_ledger::replica::{self, BadWal, Replica, TimerToken};
 use godwit_ledger::state::State;
@@ -53,6 +54,8 @@ pub struct Process {
     pub replica: Replica,
     /// Holds leases and takes over.
     pub failover: Failover,
+    /// Holds the replies of its protected containers.
+    pub gates: Gates,
     /// Writes its records.
     pub author: Author,
     /// The replica's timers that are set.
@@ -200,9 +203,11 @@ impl Host {
         let nonce = u64::from(self.life) << 32;
         let failover = Failover::new(self.key.clone(), self.clocks(now), nonce, state, self.protection.stored())
             .with_verdicts(self.protection.verdicts.values().cloned())
-            .with_exemptions(self.protection.exemptions.clone());
+            .with_exemptions(self.protection.exemptions.clone())
+            .with_gates(self.protection.has_gates);
         self.protection.has_rebooted = false;
-        self.process = Some(Process { brain: site, replica, failover, author, timers: BTreeSet::new() });
+        let gates = Gates::new(self.id, nonce, self.protection.gates.keys().copied());
+        self.process = Some(Process { brain: site, replica, failover, gates, author, timers: BTreeSet::new() });
         Ok(())
     }
 

@@ -39,6 +39,7 @@ Examples:
   godwit-sim --seed 2000000000 --runs 100               from this one on, sites work alone and recover a lost quorum
   godwit-sim --seed 5000000000 --runs 100               from this one on, sites reboot in turn and containers return
   godwit-sim --seed 6000000000 --runs 100               from this one on, a member writes well-formed lies
+  godwit-sim --seed 7000000000 --runs 100               from this one on, replies wait until a standby has their writes
   godwit-sim --seed 500000000 --runs 100                the second half of each billion has early handoffs
   godwit-sim compare --scenario FILE                    compare the placement policies
   godwit-sim traffic --sites 64                         count what each site receives

@@ -64,6 +64,12 @@ marks! {
     /// A site refutes a suspicion.
     SuspicionRefuted = "suspicion-refuted",
 
+    // Acknowledged writes.
+    /// A reply has waited so long for a standby that its owner goes on without it.
+    ReplyStalled = "reply-stalled",
+    /// A standby that is in step takes over.
+    TakenOverInStep = "taken-over-in-step",
+
     // The failure table.
     /// The winner's process dies before the source has yielded.
     TargetDiesBeforeYield = "target-dies-before-yield",

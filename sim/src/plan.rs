@@ -37,8 +37,11 @@ pub const SLEEP_SEEDS: u64 = 4_000_000_000;
 /// From this seed up to the [`STRANGER_SEEDS`], sites reboot in turn, and drained containers return.
 pub const REBOOT_SEEDS: u64 = 5_000_000_000;
 
-/// From this seed on, a member writes well-formed lies against the operator of all other sites.
+/// From this seed up to the [`WRITE_SEEDS`], a member writes well-formed lies against the operator of all other sites.
 pub const STRANGER_SEEDS: u64 = 6_000_000_000;
+
+/// From this seed on, protected containers sync writes, and their replies wait for their standbys.
+pub const WRITE_SEEDS: u64 = 7_000_000_000;
 
 /// In each billion seeds, those from this one on have early handoffs.
 pub const EARLY_SEEDS: u64 = 500_000_000;
@@ -293,6 +296,11 @@ impl Plan {
         self.seed >= STRANGER_SEEDS && self.sites >= self.validators + 2 && self.liars.is_empty() && !self.protected
     }
 
+    /// Whether its seed is one of the [`WRITE_SEEDS`].
+    pub(crate) const fn syncs_writes(&self) -> bool {
+        self.seed >= WRITE_SEEDS && self.protected
+    }
+
     /// Whether its stranger tries to fill the mesh's fleets or profiles. That takes as long as dozens of other runs.
     pub(crate) const fn floods_whole_table(&self) -> bool {
         self.seed % 500 == 100
@@ -320,6 +328,9 @@ impl Plan {
     #[must_use]
     pub fn drawn(seed: u64) -> Self {
         let mut dice = Dice::new(seed ^ 0x9_1a45);
+        if seed >= WRITE_SEEDS {
+            return Self::drawn_protected(seed, &mut dice, true);
+        }
         if seed >= STRANGER_SEEDS {
             return Self::drawn_with_stranger(seed);
         }
@@ -327,10 +338,7 @@ impl Plan {
             return Self::drawn_with_reboots(seed, &mut dice);
         }
         if seed >= SLEEP_SEEDS {
-            let (sites, protected) = (4 + dice.index(2), seed % 2 == 1);
-            // With few other faults the ledger goes on, and most outages end in a takeover.
-            let faults = if seed % 4 == 1 { Faults { crash: 1, ..Faults::NONE } } else { Faults::drawn(seed) };
-            return Self { sites, containers: 3, protected, active: Millis(60_000), ..Self::new(seed, faults) };
+            return Self::drawn_protected(seed, &mut dice, seed % 2 == 1);
         }
         if seed >= FLEET_SEEDS {
             return Self::drawn_with_fleets(seed, &mut dice);
@@ -352,6 +360,13 @@ impl Plan {
             ..Self::new(seed, Faults::drawn(seed))
         };
         if dice.chance(5_000) { plan.with_liars(&mut dice) } else { plan }
+    }
+
+    /// 4 or 5 sites, of which none lies, and three containers that may be protected.
+    fn drawn_protected(seed: u64, dice: &mut Dice, protected: bool) -> Self {
+        // With few other faults the ledger goes on, and most outages end in a takeover.
+        let faults = if seed % 4 == 1 { Faults { crash: 1, ..Faults::NONE } } else { Faults::drawn(seed) };
+        Self { sites: 4 + dice.index(2), containers: 3, protected, active: Millis(60_000), ..Self::new(seed, faults) }
     }
 
     /// 2 to 6 sites, of which none lies: three validators tolerate no liar. One run in seven has protected containers.

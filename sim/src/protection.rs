@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use godwit_ledger::failover::gates::Gate;
 use godwit_ledger::failover::{Exemptions, Now, Stored};
 use godwit_protocol::protection::Checkpoint;
 use godwit_protocol::record::failover::FailoverChange;
@@ -14,6 +15,9 @@ pub struct HostProtection {
     pub drift: i64,
     /// The deadlines in each fence; none if it has never been open.
     pub fences: BTreeMap<ContainerId, Option<Now>>,
+    /// Whether it holds replies, and the gates in its kernel. A missing one is shut.
+    pub(crate) has_gates: bool,
+    pub(crate) gates: BTreeMap<ContainerId, Gate>,
     /// Its complete copies, each with the container's counter.
     pub copies: BTreeMap<ContainerId, (Signed<Checkpoint>, u64)>,
     /// The longest lease that it may have granted.

@@ -56,6 +56,7 @@ mod traffic;
 mod vehicle;
 mod volumes;
 mod warm;
+mod writes;
 
 pub use traffic::{Received, Traffic};
 
@@ -252,6 +253,7 @@ pub struct World {
     groups: groups::Groups,
     revisions: revisions::Revisions,
     promises: promises::Promises,
+    writes: writes::Writes,
     fleets: fleets::Fleets,
     reboots: reboots::Reboots,
     returns: returns::Returns,
@@ -314,6 +316,7 @@ impl World {
         self.check_returned()?;
         self.check_protected()?;
         self.check_promises()?;
+        self.check_in_step()?;
         self.checker.settled(self.now, &self.hosts, &self.witness)
     }
 
@@ -360,6 +363,7 @@ impl World {
                 self.step_site(at, site::Input::Tick)?;
                 self.run_fleet_jobs(at)?;
                 self.tend_sleepers(at)?;
+                self.tend_writes(at)?;
                 self.failover(at, godwit_ledger::failover::Input::Tick)
             }
             Happening::Measure(at) => {

@@ -7,7 +7,7 @@ use godwit_protocol::Millis;
 use godwit_protocol::planted::{Bug, plant};
 use godwit_sim::byzantine::Behaviour;
 use godwit_sim::campaign::run;
-use godwit_sim::plan::{ALONE_SEEDS, EARLY_SEEDS, STRANGER_SEEDS};
+use godwit_sim::plan::{ALONE_SEEDS, EARLY_SEEDS, STRANGER_SEEDS, WRITE_SEEDS};
 use godwit_sim::shrink::shrink;
 use godwit_sim::{Faults, Plan};
 use parking_lot::Mutex;
@@ -44,6 +44,8 @@ const fn known_seed(bug: Bug) -> u64 {
         Bug::RevokedSiteInherits => STRANGER_SEEDS + 1,
         Bug::CountFleetsByKey | Bug::KeepOrphanedFleets => STRANGER_SEEDS + 4,
         Bug::AnySiteInherits => STRANGER_SEEDS + 19,
+        Bug::TakeOverStaleCopy => WRITE_SEEDS,
+        Bug::GoOnBeforeStaleCommits => WRITE_SEEDS + 19,
         _ => 0,
     }
 }

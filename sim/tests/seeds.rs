@@ -5,7 +5,7 @@ use godwit_sim::byzantine::Behaviour;
 use godwit_sim::campaign::{Total, Until, campaign};
 use godwit_sim::marks::Mark;
 use godwit_sim::plan::{
-    ALONE_SEEDS, BOUNDED_SEEDS, EARLY_SEEDS, FLEET_SEEDS, REBOOT_SEEDS, SLEEP_SEEDS, STRANGER_SEEDS,
+    ALONE_SEEDS, BOUNDED_SEEDS, EARLY_SEEDS, FLEET_SEEDS, REBOOT_SEEDS, SLEEP_SEEDS, STRANGER_SEEDS, WRITE_SEEDS,
 };
 use godwit_sim::world::Traffic;
 use godwit_sim::{Faults, Plan, Summary, World};
@@ -124,6 +124,15 @@ fn a_stranger_takes_and_blocks_nothing_on_a_sample_of_seeds() {
     let total = all(STRANGER_SEEDS, 12, Plan::drawn);
     for mark in Mark::ALL.iter().filter(|mark| (Mark::SuccessorNamed..=Mark::OrphansDropped).contains(mark)) {
         assert!(total.marks.count(*mark) > 0, "{} was never reached", mark.name());
+    }
+}
+
+#[test]
+fn no_acknowledged_write_is_lost_on_a_sample_of_seeds() {
+    // These seeds have containers without and with groups and updates.
+    let total = all(WRITE_SEEDS + 492, 16, Plan::drawn);
+    for mark in [Mark::ReplyStalled, Mark::TakenOverInStep] {
+        assert!(total.marks.count(mark) > 0, "{} was never reached", mark.name());
     }
 }
 

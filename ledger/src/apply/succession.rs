@@ -33,7 +33,10 @@ struct Passing {
 impl Work {
     pub(super) fn check_confirm(&self, author: &SiteId, id: &ContainerId, term: Height) -> Result<(), Refusal> {
         self.owned(author, id)?;
-        self.state.standby(id).filter(|standby| standby.term == term).ok_or(Refusal::StaleCheckpoint)?;
+        let standby = self.state.standby(id).filter(|standby| standby.term == term).ok_or(Refusal::StaleCheckpoint)?;
+        if self.state.is_stale(id, &standby.site) {
+            return Err(Refusal::StaleCopy);
+        }
         let is_known = self.state.succession(id).is_some_and(|succession| succession.confirmed == Some(term));
         if is_known { Err(Refusal::NoChange) } else { Ok(()) }
     }
@@ -130,7 +133,8 @@ impl Work {
 
     /// Whether a record may give a container to a holder. No recovery may be open at a site whose key this block rotates.
     fn may_get(&self, author: &SiteId, id: &ContainerId, holder: &Holder) -> bool {
-        holder.site == *author || (self.state.may_inherit(id, holder) && self.may_win(&holder.site))
+        let is_authors = holder.site == *author && !self.state.is_stale_holder(id, holder);
+        is_authors || (self.state.may_inherit(id, holder) && self.may_win(&holder.site))
     }
 
     /// The copies of a recovery, which begins with the owner's if none is open.
@@ -217,6 +221,7 @@ impl Work {
 
     /// Lets all holders of a container drop their copies.
     pub(super) fn release_holders(&mut self, id: &ContainerId) {
+        self.state.extensions.failover.in_step.remove(id);
         if let Some(succession) = self.state.extensions.failover.successions.modify(id) {
             (succession.confirmed, succession.holders, succession.recovery) = (None, Vec::new(), None);
         }
@@ -231,6 +236,9 @@ impl Work {
         for (id, is_owner) in self.state.all_protected().filter_map(concerned).collect::<Vec<_>>() {
             let standby = self.state.extensions.failover.protected.modify(&id).and_then(|its| its.standby.as_mut());
             standby.into_iter().filter(|standby| standby.site == old).for_each(|standby| standby.site = new);
+            if self.state.in_step(&id).is_some_and(|entry| entry.standby == Some(old)) {
+                self.state.extensions.failover.in_step.modify(&id).expect("it was just read").standby = Some(new);
+            }
             for holder in &mut self.succession(id).holders {
                 holder.site = if holder.site == old { new } else { holder.site };
                 holder.former_owners.retain(|_| !is_owner);

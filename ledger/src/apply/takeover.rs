@@ -42,6 +42,9 @@ impl State {
         if !is_current {
             return Err(Refusal::StaleCheckpoint);
         }
+        if self.is_stale(&id, site) {
+            return Err(Refusal::StaleCopy);
+        }
         if content == Content::Stopped && (root == Hash::ZERO || !self.records_recoveries()) {
             return Err(Refusal::WasStopped);
         }
@@ -111,6 +114,7 @@ impl Work {
             FailoverChange::Alive { .. } => Err(Refusal::NotSuspected),
             FailoverChange::Takeover(takeover) => self.check_takeover(author, takeover),
             FailoverChange::ConfirmCopy { container, term } => self.check_confirm(author, container, *term),
+            FailoverChange::CopyStatus(status) => self.check_copy_status(author, status),
             FailoverChange::PassOn(pass) => self.check_pass_on(author, pass),
             FailoverChange::TakeBack(claim) => self.check_take_back(author, claim),
             FailoverChange::Recovered(recovered) => self.check_recovered(author, recovered),
@@ -140,6 +144,7 @@ impl Work {
             }
             FailoverChange::Alive { .. } => self.alive(author),
             FailoverChange::ConfirmCopy { container, term } => self.confirm(*container, *term),
+            FailoverChange::CopyStatus(status) => self.copy_status(status),
             FailoverChange::PassOn(pass) => self.pass_on(author, record, pass),
             FailoverChange::TakeBack(claim) => self.take_from_silent(author, record, claim.container, None),
             FailoverChange::Recovered(recovered) => self.recovered(author, recovered),

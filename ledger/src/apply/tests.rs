@@ -17,6 +17,7 @@ mod fleets;
 mod groups;
 mod handoffs;
 mod homes;
+mod in_step;
 mod lan;
 mod membership;
 mod placement;

@@ -9,6 +9,7 @@
 mod attempts;
 mod claims;
 mod exemptions;
+pub mod gates;
 mod grantor;
 mod lease;
 mod owner;
@@ -231,6 +232,13 @@ impl Failover {
     #[must_use]
     pub fn with_verdicts(mut self, verdicts: impl IntoIterator<Item = FailoverChange>) -> Self {
         verdicts.into_iter().for_each(|verdict| self.recoveries.remember(verdict));
+        self
+    }
+
+    /// Says that the host holds its containers' replies, by [`gates::Gates`].
+    #[must_use]
+    pub const fn with_gates(mut self, has_gates: bool) -> Self {
+        self.owner.has_gates = has_gates;
         self
     }
 

@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 
 use godwit_protocol::bounded::List;
 use godwit_protocol::protection::Recovery;
-use godwit_protocol::record::failover::FailoverChange;
+use godwit_protocol::record::failover::{CopyStatus, Currency, FailoverChange};
+use godwit_protocol::version::IN_STEP_RULES;
 use godwit_protocol::{ContainerId, Epoch, Millis, Time};
 
 use super::attempts::{Attempts, FIRST_WAIT};
@@ -36,6 +37,8 @@ pub(super) struct Owner {
     owned: BTreeMap<ContainerId, Owned>,
     pub doubts: BTreeMap<ContainerId, StandbyDoubt>,
     pub exemptions: Exemptions,
+    /// Whether the host runs [`Gates`](super::gates::Gates).
+    pub has_gates: bool,
 }
 
 #[derive(Debug, Default)]
@@ -149,9 +152,22 @@ impl Owner {
             if doubt.is_none() {
                 owned.confirm(step, id, protected);
             }
+            if let Some(entry) = state.in_step(&id).filter(|_| !self.has_gates && state.check_may_seek(&id).is_ok()) {
+                // A former owner's statement would keep every standby from a takeover.
+                let (epoch, follows, currency) = (container.epoch, Some(entry.since), Currency::Untracked);
+                step.append(FailoverChange::CopyStatus(CopyStatus {
+                    container: id,
+                    epoch,
+                    follows,
+                    process: 0,
+                    currency,
+                }));
+            }
+            // Before the first statement any checkpoint could be taken over.
+            let awaits_status = self.has_gates && state.rules() >= IN_STEP_RULES && state.in_step(&id).is_none();
             let awaits_last_copy = owned.last_copy != LastCopy::Unwanted;
             match owned.lease.filter(|lease| step.now.uptime < lease.until.uptime || awaits_last_copy) {
-                Some(_) if recoveries.is_down(state, me, &id) => owned.last_copy = LastCopy::Unwanted,
+                Some(_) if awaits_status || recoveries.is_down(state, me, &id) => owned.last_copy = LastCopy::Unwanted,
                 Some(lease) => owned.copy(step, container, protected, lease),
                 None if step.now.uptime.since(owned.suspended) >= SOON => {
                     owned.suspended = step.now.uptime;
@@ -210,7 +226,8 @@ impl Owned {
 
     /// Records the first complete copy of a standby's term, which releases the former standby.
     fn confirm(&self, step: &mut Step<'_>, container: ContainerId, protected: &Protected) {
-        let (state, term) = (step.state, protected.standby.as_ref().map(|standby| standby.term));
+        let (state, standby) = (step.state, protected.standby.as_ref());
+        let term = standby.filter(|standby| !state.is_stale(&container, &standby.site)).map(|standby| standby.term);
         let confirmed = state.succession(&container).and_then(|succession| succession.confirmed);
         if let Some(term) = term.filter(|_| state.records_recoveries() && self.stored == term && confirmed != term) {
             step.append(FailoverChange::ConfirmCopy { container, term });

@@ -270,7 +270,8 @@ fn is_to_resume(state: &State, id: &ContainerId) -> bool {
 fn awaits_checkpoint(state: &State, wall: Time, order: &RecoveryOrder) -> bool {
     let (id, grace) = (&order.container, Millis(RETURN_GRACE * state.lease_time().0));
     let is_awaited = |holder: &Holder| {
-        holder.term.is_some() && holder.tried == Tried::Nothing && state.suspicion(&holder.site).is_some()
+        let counts = holder.term.is_some() && !state.is_stale(id, &holder.site);
+        counts && holder.tried == Tried::Nothing && state.suspicion(&holder.site).is_some()
     };
     order.may_restart
         && is_to_resume(state, id)
@@ -301,5 +302,5 @@ fn next_order(state: &State, me: SiteId, container: ContainerId) -> Option<Recov
 fn has_other_copy(state: &State, me: SiteId, id: &ContainerId, counts: impl Fn(Tried) -> bool) -> bool {
     let term = state.recovery(id).and_then(|recovery| recovery.term);
     let is_able = |holder: &Holder| if holder.site == me { holder.term != term } else { state.may_inherit(id, holder) };
-    state.holders(id).iter().any(|holder| counts(holder.tried) && is_able(holder))
+    state.holders(id).iter().any(|holder| counts(holder.tried) && is_able(holder) && !state.is_stale_holder(id, holder))
 }

@@ -8,7 +8,7 @@ use godwit_protocol::record::failover::StandbyBid;
 use godwit_protocol::{ContainerId, Epoch, Hash, Millis, RecordId, SiteId, Time};
 use serde::{Deserialize, Serialize};
 
-use super::{State, Succession, Table};
+use super::{InStep, State, Succession, Table};
 use crate::block::Height;
 
 /// An author may not suspect a site again for this long after that site has refuted it.
@@ -26,6 +26,8 @@ pub(crate) struct FailoverTables {
     pub former_validators: Arc<Vec<FormerValidators>>,
     /// Empty before rules 3.
     pub successions: Table<ContainerId, Succession>,
+    /// Empty before rules 6.
+    pub in_step: Table<ContainerId, InStep>,
 }
 
 /// A protected container.
@@ -129,6 +131,7 @@ impl FailoverTables {
             leftovers,
             former_validators: Arc::default(),
             successions: Table::new(),
+            in_step: Table::new(),
         }
     }
 }

@@ -91,7 +91,7 @@ impl State {
         seal!(self => members, authors, containers, auctions, seats);
         seal!(self.extensions => containers, offers, track_records, clients, profiles, revisions, fleets, providers);
         seal!(self.extensions => reboots, agreements);
-        seal!(self.extensions.failover => protected, standings, takeovers, leftovers, successions);
+        seal!(self.extensions.failover => protected, standings, takeovers, leftovers, successions, in_step);
         seal!(self.extensions.trust => sites, void, first_operators);
         seal!(self.extensions.volumes => kept, undeclared);
         seal!(self.extensions => first_sites);
@@ -102,7 +102,7 @@ impl State {
     /// The roots of a sealed state.
     pub(crate) fn roots(&self) -> Roots {
         let seats = self.extensions.volumes.fold_into(self.charter().fold_into(self.seats.root()));
-        let seats = self.fold_agreements_into(self.fold_first_sites_into(seats));
+        let seats = self.fold_in_step_into(self.fold_agreements_into(self.fold_first_sites_into(seats)));
         Roots {
             mesh: self.mesh,
             membership_epoch: self.membership_epoch,

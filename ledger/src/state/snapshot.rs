@@ -65,6 +65,7 @@ enum Entry {
     Reboots(Hash, crate::reboot::Round),
     FirstSite(ContainerId, SiteId),
     Agreements(Hash, godwit_protocol::hosting::Agreements),
+    InStep(ContainerId, super::InStep),
 }
 
 /// The reason why bytes are not a valid snapshot.
@@ -241,6 +242,7 @@ impl State {
             .chain(self.extensions.reboots.iter().map(|(key, round)| Entry::Reboots(*key, round.clone())))
             .chain(self.extensions.first_sites.iter().map(|(id, site)| Entry::FirstSite(*id, *site)))
             .chain(self.extensions.agreements.iter().map(|(key, all)| Entry::Agreements(*key, all.clone())))
+            .chain(failover.in_step.iter().map(|(id, entry)| Entry::InStep(*id, *entry)))
     }
 
     fn put(&mut self, entry: Entry) {
@@ -275,6 +277,7 @@ impl State {
             Entry::Agreements(key, all) => self.extensions.agreements.insert(key, all),
             Entry::Provider(key, choice) => self.extensions.providers.insert(key, choice),
             Entry::Reboots(key, round) => self.extensions.reboots.insert(key, round),
+            Entry::InStep(id, entry) => self.extensions.failover.in_step.insert(id, entry),
             Entry::FirstSite(id, site) => self.extensions.first_sites.insert(id, site),
         }
     }

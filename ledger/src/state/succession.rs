@@ -171,7 +171,7 @@ impl State {
         standby
             .into_iter()
             .chain(former)
-            .filter(|(site, _)| self.allows(id, site))
+            .filter(|(site, _)| self.allows(id, site) && !self.is_stale(id, site))
             .find(|(site, term)| Some(*term) == succession.confirmed && *site != owner)
     }
 
@@ -182,7 +182,13 @@ impl State {
         self.is_eligible(&holder.site)
             && self.suspicion(&holder.site).is_none()
             && is_clear
+            && !self.is_stale_holder(id, holder)
             && self.allows(id, &holder.site)
+    }
+
+    /// Whether a holder has a checkpoint that may lack a write that was acknowledged.
+    pub(crate) fn is_stale_holder(&self, id: &ContainerId, holder: &Holder) -> bool {
+        holder.term.is_some() && self.is_stale(id, &holder.site)
     }
 
     /// Whether a container's present epoch began with an operator's `abandon`, so that the lost site's copy may have no fence.

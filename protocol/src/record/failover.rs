@@ -12,7 +12,7 @@ use crate::id::{ContainerId, RecordId, SiteId};
 use crate::protection::{Checkpoint, Protection, TakeoverApproval};
 use crate::signed::Signed;
 use crate::units::{Epoch, PerMille};
-use crate::version::{RECOVERY_RULES, TAGGED_RULES};
+use crate::version::{IN_STEP_RULES, RECOVERY_RULES, TAGGED_RULES};
 use crate::vote::Height;
 
 /// One such record.
@@ -95,6 +95,40 @@ pub enum FailoverChange {
     TakeBack(TakeBack),
     /// The owner has brought the container up. Former owners may end their copies.
     Recovered(Recovered),
+    /// The owner says whether a standby has every write that the container has synced and acknowledged.
+    CopyStatus(CopyStatus),
+}
+
+/// An owner's statement on the copies of a container.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CopyStatus {
+    /// The container.
+    pub container: ContainerId,
+    /// Its present epoch.
+    pub epoch: Epoch,
+    /// The height of the statement that this one replaces.
+    pub follows: Option<Height>,
+    /// A nonce of the owner's process, by which that recognises its own statement.
+    pub process: u64,
+    /// The statement.
+    pub currency: Currency,
+}
+
+/// Which copy of a container has all its acknowledged writes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Currency {
+    /// None. Once this has committed, the owner acknowledges writes that no standby has.
+    Stale,
+    /// That of the present standby, which this confirms as `ConfirmCopy` does.
+    InStep {
+        /// The height of the standby's appointment.
+        term: Height,
+    },
+    /// The same as before.
+    StillInStep,
+    /// The owner holds no replies, and any checkpoint may be taken over, as before the first statement.
+    Untracked,
 }
 
 /// The terms of a bid for a standby's role.
@@ -132,6 +166,7 @@ impl FailoverChange {
             | Self::ConfirmCopy { container, .. }
             | Self::PassOn(PassOn { container, .. })
             | Self::TakeBack(TakeBack { container, .. })
+            | Self::CopyStatus(CopyStatus { container, .. })
             | Self::Recovered(Recovered { container, .. }) => Some(*container),
             Self::Takeover(takeover) => Some(takeover.checkpoint.body.container),
             Self::Suspect { .. } | Self::Alive { .. } | Self::LeasesEnded { .. } => None,
@@ -155,12 +190,14 @@ impl FailoverChange {
             Self::PassOn(_) => "pass-on",
             Self::TakeBack(_) => "take-back",
             Self::Recovered(_) => "recovered",
+            Self::CopyStatus(_) => "copy-status",
         }
     }
 
     pub(super) const fn since_rules(&self) -> u16 {
         match self {
             Self::ConfirmCopy { .. } | Self::PassOn(_) | Self::TakeBack(_) | Self::Recovered(_) => RECOVERY_RULES,
+            Self::CopyStatus(_) => IN_STEP_RULES,
             _ => TAGGED_RULES,
         }
     }

@@ -76,6 +76,9 @@ impl World {
         let world = Circumstances { now: self.now, fails, source, lost, stateless };
         let Some((asked, outcome, next)) = self.hosts[at].engine.finish(&container, world) else { return Ok(()) };
         self.carry_sleep(at, &asked.task, before);
+        if let (Outcome::Fetched { .. }, Some(source)) = (&outcome, self.source_of(&asked.task)) {
+            self.carry_writes(source, at, container);
+        }
         let Task { offer, action, .. } = asked.task;
         self.say(|| format!("         site {at}: {action:?} of {container:?}: {outcome:?}"));
         if matches!(outcome, Outcome::Failed(_)) {

@@ -10,6 +10,7 @@ use godwit_protocol::protection::{Checkpoint, Content, FailoverMessage, Protecti
 use godwit_protocol::record::failover::FailoverChange;
 use godwit_protocol::{ContainerId, Hash, Millis, Signed, SiteId, Time};
 
+use super::writes::Files;
 use super::{Happening, Step, World};
 use crate::check::Violation;
 use crate::engine::Copy;
@@ -19,8 +20,8 @@ use crate::marks::Mark;
 #[derive(Clone, Debug)]
 pub(super) enum Pending {
     Effect(Effect),
-    /// A checkpoint with this counter and this true time reaches the standby.
-    Arrives(CopyOrder, Box<Checkpoint>, u64, Time),
+    /// A checkpoint with this counter, this true time and these files reaches the standby.
+    Arrives(CopyOrder, Box<Checkpoint>, u64, Time, Files),
     /// A grant of this site's arrives late.
     Grant(SiteId, FailoverMessage),
     /// The host is cut off, with grants still on their way.
@@ -130,8 +131,8 @@ impl World {
             }
             Pending::Effect(Effect::Recover(order)) => self.recover(at, order, fails),
             Pending::Effect(_) => Ok(()),
-            Pending::Arrives(order, checkpoint, count, taken) => {
-                self.store_checkpoint(at, order, *checkpoint, (count, taken))
+            Pending::Arrives(order, checkpoint, count, taken, files) => {
+                self.store_checkpoint(at, order, *checkpoint, (count, taken, &files))
             }
             Pending::Grant(from, grant) => self.failover(at, Input::Message(from, grant)),
             Pending::CutOff => {
@@ -164,7 +165,7 @@ impl World {
         let is_first = self.witness.state().protector(&container).is_some_and(|(site, _)| site != order.standby);
         let (delay, arrives) = (
             self.dice.span(if is_first { 1_000..5_000 } else { 20..1_500 }),
-            Pending::Arrives(order, Box::new(checkpoint), count, self.now),
+            Pending::Arrives(order, Box::new(checkpoint), count, self.now, self.writes.files(at, container)),
         );
         if self.witness.state().container(&container).is_some_and(|known| known.open.is_some()) {
             self.mark(Mark::CheckpointInOffer);
@@ -177,8 +178,8 @@ impl World {
         &mut self,
         at: usize,
         order: CopyOrder,
-        checkpoint: Checkpoint,
-        (count, taken): (u64, Time),
+        mut checkpoint: Checkpoint,
+        (count, taken, files): (u64, Time, &Files),
     ) -> Result<(), Violation> {
         let takes = |to: &usize| {
             let (standby, container) = (&self.hosts[*to], &order.container);
@@ -197,11 +198,15 @@ impl World {
         if !self.fence_to_sign(at, order.container)? {
             return self.failover(at, Input::Copied(order.container, Copied::Failed));
         }
+        if !self.writes.store(to, order.container, files) {
+            checkpoint.content = Content::Files;
+        }
         let signed = Signed::sign(&self.mesh, &self.hosts[at].key, checkpoint).expect("small").into_signed();
         self.hosts[to].protection.copies.insert(order.container, (signed.clone(), count));
         self.hosts[to].protection.taken.insert(order.container, taken);
         self.report_protection();
         self.failover(to, Input::Stored(signed))?;
+        self.note_copied(at, order)?;
         self.failover(at, Input::Copied(order.container, Copied::Stored))
     }
 

@@ -57,6 +57,7 @@ impl World {
         for host in &mut hosts {
             host.retain = (!dice.chance(archives)).then_some(RETAINED);
             host.wants_back = plan.has_reboots();
+            host.protection.has_gates = plan.syncs_writes();
             host.hands_over_early = plan.has_early_handoffs() && dice.chance(9_000);
         }
         for host in hosts.iter_mut().filter(|_| plan.protected && plan.faults != Faults::NONE) {
@@ -104,6 +105,7 @@ impl World {
             groups: super::groups::Groups::default(),
             revisions: super::revisions::Revisions::default(),
             promises: super::promises::Promises::default(),
+            writes: super::writes::Writes::default(),
             fleets: super::fleets::Fleets::default(),
             reboots: super::reboots::Reboots::default(),
             returns: super::returns::Returns::default(),

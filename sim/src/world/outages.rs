@@ -118,6 +118,12 @@ impl World {
                 self.failover(owner, Input::Stopping)?;
                 self.put(Millis(1_000), Happening::Completes(owner, self.hosts[owner].life, Box::new(Pending::Stop)));
             }
+            // The owner is cut off while its replies wait for a silent standby.
+            (50..56, Some(standby)) if self.plan.syncs_writes() => {
+                self.part(&[owner], &[standby], Millis(10_000));
+                let (delay, life) = (self.dice.span(2_000..6_000), self.hosts[owner].life);
+                self.put(delay, Happening::Completes(owner, life, Box::new(Pending::CutOff)));
+            }
             // The target of a handoff is lost before its `Done`.
             (24..50, _) if has_just_moved => {
                 self.last_outage = self.now;
@@ -147,6 +153,7 @@ impl World {
         }
         self.say(|| format!("         site {at} loses power"));
         self.die(at)?;
+        self.lose_gates(at);
         let host = &mut self.hosts[at];
         host.engine.lose_power();
         host.protection.has_rebooted = true;
@@ -220,6 +227,9 @@ impl World {
                     self.check_lease_has_ended(container, from)?;
                     if checkpoint.is_some_and(|checkpoint| checkpoint.epoch.next() != *epoch) {
                         self.mark(Mark::CheckpointOutlivesMove);
+                    }
+                    if commit.state.in_step(container).is_some() {
+                        self.mark(Mark::TakenOverInStep);
                     }
                     let before = self.witness.state_at(Height(commit.state.height().0 - 1));
                     if before.standby(container).is_none_or(|standby| standby.site != *owner) {

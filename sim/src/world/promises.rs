@@ -2,7 +2,7 @@
 //! that report.
 //!
 //! It judges by what the simulated hosts really have. A report ends when its container's owner lies or rotates its key, or when the
-//! site with the copy lies, is lost or leaves the mesh.
+//! site with the copy lies, is lost or leaves the mesh, or when the ledger calls that copy stale.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -89,7 +89,9 @@ impl World {
                 }
             }
             let is_member = |at: usize| state.members().any(|member| hosts[at].is_known_as(member.site));
-            let is_void = |report: &Report| !hosts[report.at].is_sound() || !is_member(report.at);
+            let is_stale = |at: usize| state.is_stale(&id, &hosts[at].id);
+            let is_void =
+                |report: &Report| !hosts[report.at].is_sound() || !is_member(report.at) || is_stale(report.at);
             if host_of(known.owner).is_some_and(|at| hosts[at].lies)
                 || self.promises.reports.get(&id).is_some_and(is_void)
             {

@@ -62,6 +62,7 @@ impl World {
             return Ok(failed("its checkpoint has only its files"));
         }
         self.check_age(container, protection.taken.get(&container).copied().unwrap_or(Time(0)))?;
+        self.restore_writes(at, container);
         if checkpoint.content != Content::Memory {
             return Ok(self.start_anew(at, container));
         }
@@ -129,6 +130,7 @@ impl World {
         let is_kept = |id: &_| state.keeps_checkpoint(&host.id, id) || process.failover.is_activating(state, id);
         for container in host.protection.copies.keys().filter(|id| !is_kept(id)).copied().collect::<Vec<_>>() {
             self.hosts[at].protection.copies.remove(&container);
+            self.writes.delete_store(at, container);
             self.check_deletion(at, container)?;
         }
         Ok(())

@@ -8,7 +8,7 @@ use godwit_protocol::protection::Protection;
 use godwit_protocol::record::amendment::MeshChange;
 use godwit_protocol::record::bid::Reason;
 use godwit_protocol::record::client::ClientChange;
-use godwit_protocol::record::failover::{FailoverChange, Takeover};
+use godwit_protocol::record::failover::{CopyStatus, Currency, FailoverChange, Takeover};
 use godwit_protocol::record::membership::Change;
 use godwit_protocol::record::offer::OfferReason;
 use godwit_protocol::record::profile::ProfileChange;
@@ -207,6 +207,13 @@ fn failover(change: &FailoverChange, names: &History) -> String {
         FailoverChange::AppointStandby { .. } | FailoverChange::Evicted { .. } | FailoverChange::ConfirmCopy { .. } => {
             name
         }
+        FailoverChange::CopyStatus(CopyStatus { currency: Currency::Stale, .. }) => {
+            format!("{name}: its copies are stale")
+        }
+        FailoverChange::CopyStatus(CopyStatus { currency: Currency::Untracked, .. }) => {
+            format!("{name}: any checkpoint counts")
+        }
+        FailoverChange::CopyStatus(_) => format!("{name}: its standby is in step"),
         FailoverChange::PassOn(pass) => format!("{name}: {}", pass.reason),
         FailoverChange::TakeBack(claim) => format!("{name}, {} approvals", claim.approvals.len()),
         FailoverChange::Recovered(recovered) => format!("{name}: {}", recovered.outcome),

@@ -1,0 +1,44 @@
+//! Applies `CopyStatus`, by which an owner says whether a standby has all acknowledged writes.
+//!
+//! Invariant: the status does not change while another site's own copy could still replace the owner's. A new owner therefore
+//! acknowledges nothing before its recovery or its handoff has ended.
+
+use godwit_protocol::SiteId;
+use godwit_protocol::record::failover::{CopyStatus, Currency};
+
+use super::Work;
+use crate::refusal::Refusal;
+use crate::state::InStep;
+
+impl Work {
+    pub(super) fn check_copy_status(&self, author: &SiteId, status: &CopyStatus) -> Result<(), Refusal> {
+        let id = &status.container;
+        self.owned(author, id)?;
+        self.check_epoch(id, status.epoch)?;
+        self.state.check_may_seek(id)?;
+        if self.state.in_step(id).map(|entry| entry.since) != status.follows {
+            return Err(Refusal::StatusOvertaken);
+        }
+        let has_standby = match status.currency {
+            Currency::Stale | Currency::Untracked => true,
+            Currency::StillInStep => self.state.standby_in_step(id).is_some(),
+            Currency::InStep { term } => self.state.standby(id).is_some_and(|standby| standby.term == term),
+        };
+        if has_standby { Ok(()) } else { Err(Refusal::StaleCheckpoint) }
+    }
+
+    pub(super) fn copy_status(&mut self, status: &CopyStatus) {
+        let CopyStatus { container, epoch, process, .. } = *status;
+        let standby = match status.currency {
+            Currency::Untracked => return self.state.extensions.failover.in_step.remove(&container),
+            Currency::Stale => None,
+            Currency::StillInStep => self.state.standby_in_step(&container),
+            Currency::InStep { term } => {
+                self.confirm(container, term);
+                self.state.standby(&container).map(|standby| standby.site)
+            }
+        };
+        let entry = InStep { standby, since: self.height(), epoch, process };
+        self.state.extensions.failover.in_step.insert(container, entry);
+    }
+}

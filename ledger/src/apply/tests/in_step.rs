@@ -1,0 +1,95 @@
+//! Rules 6: only the standby that is in step takes over.
+
+use godwit_protocol::Message;
+use godwit_protocol::record::failover::FailoverChange::{self, Suspect};
+use godwit_protocol::record::failover::{CopyStatus, Currency};
+use godwit_protocol::record::recovery::{PassCause, RecoveryOutcome};
+
+use super::refuses;
+use super::succession::{confirm, epoch, pass_on, receive, recovered, take_over};
+use crate::refusal::Refusal;
+use crate::state::State;
+use crate::testing::failover::{checkpoint, protected_at, seek, standby_bid, takeover};
+use crate::testing::{Mesh, container, site};
+
+fn status(mesh: &Mesh, currency: Currency) -> Message {
+    let (container, follows) = (container(1), mesh.state.in_step(&container(1)).map(|entry| entry.since));
+    FailoverChange::CopyStatus(CopyStatus { container, epoch: epoch(mesh), follows, process: 7, currency }).into()
+}
+
+fn in_step(mesh: &Mesh) -> Message {
+    status(mesh, Currency::InStep { term: mesh.state.standby(&container(1)).unwrap().term })
+}
+
+#[test]
+fn rules_5_refuses_the_record() {
+    let mut mesh = protected_at(5);
+    let cases = vec![(0, in_step(&mesh), Refusal::NeedsRules { needed: 6, rules: 5 })];
+    refuses(&mut mesh, cases);
+}
+
+#[test]
+fn a_stale_copy_is_kept_and_neither_taken_over_nor_passed_to() {
+    let mut mesh = protected_at(6);
+    let (id, copy) = (container(1), checkpoint(&mesh, 0));
+    mesh.say(0, in_step(&mesh));
+    assert_eq!(mesh.state.protector(&id), Some((site(1), copy.body.term)));
+    mesh.say(0, status(&mesh, Currency::Stale));
+    assert!(mesh.state.keeps_checkpoint(&site(1), &id) && mesh.state.protector(&id).is_none());
+    assert_eq!(State::decode(&mesh.genesis, &mesh.state.encode()).unwrap().in_step(&id), mesh.state.in_step(&id));
+
+    mesh.say(1, Suspect { site: site(0) }.into());
+    let cases = vec![(1, takeover(&mesh, &copy, &[1, 2, 3]), Refusal::StaleCopy)];
+    refuses(&mut mesh, cases);
+    mesh.say(0, pass_on(&mesh, PassCause::NoStart));
+    assert_eq!(mesh.state.container(&id).unwrap().owner, site(0));
+}
+
+#[test]
+fn an_owner_that_holds_no_replies_lets_any_checkpoint_count_again() {
+    let mut mesh = protected_at(6);
+    mesh.say(0, status(&mesh, Currency::Stale));
+    mesh.say(0, status(&mesh, Currency::Untracked));
+    assert_eq!(mesh.state.check_copy(&site(1), &checkpoint(&mesh, 0)), Ok(()));
+}
+
+#[test]
+fn a_delayed_record_does_not_undo_a_later_one() {
+    let mut mesh = protected_at(6);
+    let delayed = in_step(&mesh);
+    mesh.say(0, status(&mesh, Currency::Stale));
+    let still = status(&mesh, Currency::StillInStep);
+    refuses(&mut mesh, vec![(0, delayed, Refusal::StatusOvertaken), (0, still, Refusal::StaleCheckpoint)]);
+}
+
+#[test]
+fn a_replaced_standby_stays_in_step_until_the_next_is() {
+    let mut mesh = protected_at(6);
+    let (id, copy) = (container(1), checkpoint(&mesh, 0));
+    mesh.say(0, in_step(&mesh));
+    mesh.say(0, seek(&[2]));
+    mesh.say(2, standby_bid(mesh.state.height(), false, 0));
+    let cases = vec![(0, confirm(&mesh), Refusal::StaleCopy)];
+    refuses(&mut mesh, cases);
+    assert_eq!(mesh.state.check_copy(&site(1), &copy), Ok(()));
+    assert_eq!(mesh.state.check_copy(&site(2), &checkpoint(&mesh, 0)), Err(Refusal::StaleCopy));
+    mesh.say(0, in_step(&mesh));
+    assert_eq!(mesh.state.standby_in_step(&id), Some(site(2)));
+    assert!(!mesh.state.keeps_checkpoint(&site(1), &id));
+}
+
+#[test]
+fn a_new_owner_changes_nothing_while_a_former_owners_copy_counts() {
+    let mut mesh = protected_at(6);
+    let copy = checkpoint(&mesh, 0);
+    mesh.say(0, in_step(&mesh));
+    take_over(&mut mesh, 1, &copy);
+    let cases = vec![(1, status(&mesh, Currency::Stale), Refusal::Recovering(container(1)))];
+    refuses(&mut mesh, cases);
+    mesh.say(1, recovered(&mesh, RecoveryOutcome::Resumed));
+    mesh.say(1, status(&mesh, Currency::Stale));
+
+    let offer = receive(&mut mesh, 1, 2);
+    let cases = vec![(2, status(&mesh, Currency::Stale), Refusal::OfferOpen(offer))];
+    refuses(&mut mesh, cases);
+}

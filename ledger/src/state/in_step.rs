@@ -1,0 +1,49 @@
+//! Which standby has every write that a protected container has synced and acknowledged. Rules 6.
+//!
+//! Invariant: a container with an entry comes back from no other checkpoint than that standby's.
+
+use godwit_protocol::planted::{self, Bug};
+use godwit_protocol::{ContainerId, Epoch, Hash, SiteId};
+use serde::{Deserialize, Serialize};
+
+use super::State;
+use crate::block::Height;
+
+/// An owner's last statement on the copies of a container. A container without one is taken over from any checkpoint.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct InStep {
+    /// The site that is in step. None if all copies are stale.
+    pub standby: Option<SiteId>,
+    /// The height of the statement. The next one must name it, so that a delayed record cannot undo a later one.
+    pub since: Height,
+    /// The container's epoch at that height.
+    pub epoch: Epoch,
+    /// The nonce of the owner's process that made it.
+    pub process: u64,
+}
+
+impl State {
+    /// The last statement on a container's copies.
+    #[must_use]
+    pub fn in_step(&self, id: &ContainerId) -> Option<&InStep> {
+        self.extensions.failover.in_step.get(id)
+    }
+
+    /// Whether a site's checkpoint of a container may lack a write that was acknowledged.
+    #[must_use]
+    pub fn is_stale(&self, id: &ContainerId, site: &SiteId) -> bool {
+        self.in_step(id).is_some_and(|entry| entry.standby != Some(*site)) && !planted::is(Bug::TakeOverStaleCopy)
+    }
+
+    /// The site that is in step, while it keeps its checkpoint and does not own the container.
+    #[must_use]
+    pub fn standby_in_step(&self, id: &ContainerId) -> Option<SiteId> {
+        let owner = self.container(id)?.owner;
+        self.in_step(id)?.standby.filter(|site| *site != owner && self.keeps_checkpoint(site, id))
+    }
+
+    pub(super) fn fold_in_step_into(&self, root: Hash) -> Hash {
+        let all = &self.extensions.failover.in_step;
+        if all.len() == 0 { root } else { Hash::of_parts("godwit/state-in-step", &[&root.0, &all.root().0]) }
+    }
+}
