@@ -54,6 +54,16 @@ fn a_project_is_drained_under_load_without_a_failed_request_or_a_lost_write() ->
     })?;
     let changes: Vec<Value> = home.ask(&APPLY)?;
     ensure!(changes.iter().all(|change| change["action"] == "unchanged"), "{changes:?}");
+    one_command_protects_all_but_the_pinned_service(&mesh)
+}
+
+fn one_command_protects_all_but_the_pinned_service(mesh: &Mesh) -> Result<()> {
+    let home = mesh.node(1);
+    let said = format!("{:#?}", home.say(&["update", "board", "--on-site-loss", "resume"]));
+    ensure!(said.contains("1 has failed") && said.contains("board-monitor: "), "{said}");
+    for service in ["web", "app", "cron", "db", "cache"] {
+        mesh.standby(home, &format!("board-{service}"))?;
+    }
     Ok(())
 }
 

@@ -1,13 +1,15 @@
 //! The flags of a fleet's policies, and the run of a change of a fleet, for the commands that take a fleet's name.
 
 use clap::Args;
+use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::view::{
     ChangeFleet, FailureAction, FleetChanged, FleetOptions, FleetState, FleetView, RevisionOutcome, RolloutOptions,
     SlotState, UpdateOrder,
 };
+use godwit_options::error::chain;
 use godwit_project::client::ApiClient;
 use godwit_project::client::fleets::{self, Followed, STALL, Wait};
-use godwit_project::terminal::error::CliError;
+use godwit_project::terminal::error::{ApiError, CliError};
 use godwit_project::terminal::input;
 use godwit_project::terminal::output::Out;
 use godwit_protocol::Millis;
@@ -102,6 +104,21 @@ pub(crate) async fn carry_out(
     let outcome = if fleet.revision == changed.fleet.revision { changed.outcome } else { RevisionOutcome::RolledBack };
     let failure = failure.or_else(|| unreached(&fleet, request).filter(|_| !wait.no_wait));
     Ok((FleetChanged { fleet, outcome, ..changed }, failure))
+}
+
+/// As [`carry_out`], for a command that goes on to other services: any failure is a refusal of this one.
+pub(crate) async fn change_service(
+    api: &ApiClient,
+    fleet: &FleetView,
+    request: &ChangeFleet,
+    wait: WaitArgs,
+    out: Out,
+) -> Result<(), ApiError> {
+    let changed = carry_out(api, Some(fleet), request, wait, out).await;
+    changed.and_then(|(_, failure)| failure.map_or(Ok(()), Err)).map_err(|failure| {
+        let (error, remedy) = (chain(&failure), failure.remedy());
+        ApiError::Refused(ApiProblem { kind: Kind::Failed, code: None, error, remedy })
+    })
 }
 
 /// The failure of a change that has not reached the members at silent sites.

@@ -105,6 +105,26 @@ fn handoffs(outcome: &Outcome) -> usize {
 }
 
 #[tokio::test]
+async fn one_command_protects_a_project_past_a_refusal_and_restarts_what_is_stateless() {
+    let all = fake::containers();
+    let update = |index: usize| format!("POST /v1/containers/{}/update", all[index].container);
+    let refused = update(0);
+    let script = move |request: &str, _| match request {
+        "GET /v1/containers" => shop(request).map(|mut both| {
+            (both[0]["kind"], both[1]["kind"]) = ("stateful".into(), "stateless".into());
+            both
+        }),
+        _ if request == refused => Err(Kind::Conflict),
+        _ => Ok(json!({ "container": fake::containers()[1].container, "clients": [] })),
+    };
+    let Outcome { requests, error } = typed("update shop --on-site-loss resume", script.clone()).await;
+    let action = |index| requests.iter().find(|(sent, _)| *sent == update(index)).unwrap().1["on_site_loss"].clone();
+    assert_eq!([action(0), action(1)], ["resume", "restart"]);
+    assert!(error.unwrap().contains(&format!("  {}: refused", all[0].name)));
+    assert!(typed("update shop --memory 1g", script).await.error.unwrap().contains("it is a project"));
+}
+
+#[tokio::test]
 async fn a_project_moves_whole_although_its_events_end_and_a_poll_fails() {
     let script = |request: &str, before| match (request, before) {
         ("GET /v1/events", 1) => Err(Kind::Unavailable),

@@ -5,9 +5,7 @@ mod readiness;
 mod services;
 
 use clap::Args;
-use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::view::{ChangeFleet, ContainerView, FleetView};
-use godwit_options::error::chain;
 use godwit_project::client::{ApiClient, first_second, fleets};
 use godwit_project::terminal::error::{ApiError, CliError};
 use godwit_project::terminal::output::Out;
@@ -15,7 +13,7 @@ use indicatif::ProgressFinish;
 use reqwest::Method;
 
 use crate::cli::container_text::done;
-use crate::cli::fleet_changes::{WaitArgs, carry_out};
+use crate::cli::fleet_changes::{WaitArgs, change_service};
 use crate::cli::several::Failures;
 use crate::cli::subjects::{self, ScopeArgs, Subject};
 
@@ -146,13 +144,5 @@ async fn change_fleet(
     }
     let request =
         ChangeFleet { stopped: Some(verb == Verb::Stop), restart: verb == Verb::Restart, ..ChangeFleet::default() };
-    let changed = carry_out(api, Some(fleet), &request, wait, out).await;
-    changed.and_then(|(_, failure)| failure.map_or(Ok(()), Err)).map_err(|failure| {
-        ApiError::Refused(ApiProblem {
-            kind: Kind::Failed,
-            code: None,
-            error: chain(&failure),
-            remedy: failure.remedy(),
-        })
-    })
+    change_service(api, fleet, &request, wait, out).await
 }

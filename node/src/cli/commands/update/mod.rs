@@ -3,6 +3,7 @@
 mod authors;
 pub mod history;
 mod port_home;
+mod project;
 mod revision_args;
 
 use clap::{ArgGroup, Args};
@@ -23,6 +24,7 @@ use revision_args::RevisionArgs;
 
 use crate::cli::container_text::warn_if_excluded;
 use crate::cli::fleet_changes::{self, PolicyArgs, WaitArgs};
+use crate::cli::subjects::{self, ScopeArgs, Subject};
 
 /// Arguments of `godwit update`.
 #[derive(Args, Debug)]
@@ -35,6 +37,7 @@ Examples:
   godwit update web --memory 1g --cpus 2
   godwit update profiler --client car-8 --remove-client car-7
   godwit update redis --on-site-loss resume --checkpoint-every 10s
+  godwit update shop --on-site-loss resume
   godwit update redis --operators own --sites any
 
 Whatever is not given stays as it is. Clients, constraints and protection change while the container runs.
@@ -42,7 +45,7 @@ A restart keeps its address, volumes and log. A new image, environment or comman
 its other files. A revision that does not start, exits or does not become healthy is rolled back.
 Once a new image has started on a written volume it stays, because it may have migrated the data: `godwit rollback` returns.")]
 pub struct UpdateArgs {
-    /// Container name, id or unique id prefix, or a fleet's name
+    /// Container name, id or unique id prefix, or a fleet's name; for protection also a project's
     pub container: String,
     /// Bind this client, by id or enrolled name; repeatable
     #[arg(long = "client", value_name = "CLIENT", group = "change")]
@@ -70,6 +73,8 @@ pub struct UpdateArgs {
     #[command(flatten)]
     policy: PolicyArgs,
     #[command(flatten)]
+    scope: ScopeArgs,
+    #[command(flatten)]
     wait: WaitArgs,
 }
 
@@ -93,7 +98,35 @@ pub async fn update(api: &ApiClient, args: UpdateArgs, out: Out) -> Result<(), C
     let port_home = args.revision.port_home().cloned();
     let request =
         args.revision.request()?.map(|request| Revise { dry_run: args.dry_run, timeout_ms: args.timeout, ..request });
-    if let Some(fleet) = fleets::named(api, name).await? {
+    let protection =
+        Update { on_site_loss: args.on_site_loss, checkpoint_every_ms: args.checkpoint_every, ..Update::default() };
+    let only_protects = update == protection && request.is_none() && options == FleetOptions::default();
+    let (fleet, key) = match subjects::find(api, name, &args.scope).await? {
+        // Without a flag, another tenant's container or fleet of this name goes before the project.
+        Subject::Project(_) if !args.scope.all && args.scope.tenant.is_none() && names_a_service(api, name).await? => {
+            (fleets::named(api, name).await?.map(Box::new), name.clone())
+        }
+        Subject::Project(parts) if only_protects => {
+            return project::protect(api, &parts, &update, args.wait, out).await;
+        }
+        Subject::Project(_) => {
+            return Err(CliError::Input {
+                what: name.to_owned(),
+                reason: "it is a project, of which `update` changes only the protection".to_owned(),
+                remedy: "name a service as `godwit ps` lists it, or edit the Compose file and run `godwit apply`"
+                    .to_owned(),
+            });
+        }
+        Subject::Fleet { fleet, .. } => (Some(fleet), name.clone()),
+        Subject::Container { key, hides_project } => {
+            if hides_project && only_protects {
+                out.remark(&format!("note: {name} is a container; `--all` updates the project {name}"));
+            }
+            (None, key)
+        }
+    };
+    let name = &key;
+    if let Some(fleet) = fleet {
         let revise = request.or(args.dry_run.then(|| Revise { dry_run: true, ..Revise::default() }));
         return fleet_changes::run(api, Some(&fleet), &fleet_change(revise, update, options)?, args.wait, out).await;
     }
@@ -115,6 +148,11 @@ pub async fn update(api: &ApiClient, args: UpdateArgs, out: Out) -> Result<(), C
         port_home::await_open(api, revised.container, &home).await?;
     }
     Ok(())
+}
+
+async fn names_a_service(api: &ApiClient, name: &str) -> Result<bool, CliError> {
+    let containers: Vec<ContainerView> = api.get(&["v1", "containers"], &[]).await?;
+    Ok(containers.iter().any(|one| !one.foreign && (one.name == name || one.fleet.as_deref() == Some(name))))
 }
 
 fn fleet_change(revise: Option<Revise>, update: Update, options: FleetOptions) -> Result<ChangeFleet, CliError> {
