@@ -123,9 +123,4 @@ impl State {
     pub(crate) fn round_key(&self, site: &SiteId) -> Hash {
         Hash(self.operator_of(site).map_or(site.0, |operator| operator.0))
     }
-
-    pub(crate) fn fold_reboots_into(&self, root: Hash) -> Hash {
-        let all = &self.extensions.reboots;
-        if all.len() == 0 { root } else { Hash::of_parts("godwit/state-reboots", &[&root.0, &all.root().0]) }
-    }
 }

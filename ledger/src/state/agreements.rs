@@ -21,9 +21,4 @@ impl State {
     fn agreements(&self, operator: OperatorId) -> Option<&Agreements> {
         self.extensions.agreements.get(&Hash(operator.0)).filter(|_| !self.is_replaced(operator))
     }
-
-    pub(super) fn fold_agreements_into(&self, root: Hash) -> Hash {
-        let all = &self.extensions.agreements;
-        if all.len() == 0 { root } else { Hash::of_parts("godwit/state-agreements", &[&root.0, &all.root().0]) }
-    }
 }

@@ -4,7 +4,7 @@ use godwit_protocol::fleet::FleetSlot;
 use godwit_protocol::operator::{Home, Realm};
 use godwit_protocol::record::client::EnrolledBy;
 use godwit_protocol::version::FLEET_RULES;
-use godwit_protocol::{Address, ClientId, ContainerId, FleetId, Hash, OperatorId, SiteId};
+use godwit_protocol::{Address, ClientId, ContainerId, FleetId, OperatorId, SiteId};
 
 use super::State;
 use crate::fleet::{Fleet, SpareAddress};
@@ -77,10 +77,5 @@ impl State {
     #[must_use]
     pub fn spare_at(&self, address: &Address) -> Option<&SpareAddress> {
         self.fleets().flat_map(|fleet| &fleet.spares).find(|spare| spare.address == *address)
-    }
-
-    pub(super) fn fold_fleets_into(&self, root: Hash) -> Hash {
-        let fleets = &self.extensions.fleets;
-        if fleets.len() == 0 { root } else { Hash::of_parts("godwit/state-fleets", &[&root.0, &fleets.root().0]) }
     }
 }

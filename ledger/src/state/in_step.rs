@@ -3,7 +3,7 @@
 //! Invariant: a container with an entry comes back from no other checkpoint than that standby's.
 
 use godwit_protocol::planted::{self, Bug};
-use godwit_protocol::{ContainerId, Epoch, Hash, SiteId};
+use godwit_protocol::{ContainerId, Epoch, SiteId};
 use serde::{Deserialize, Serialize};
 
 use super::State;
@@ -40,10 +40,5 @@ impl State {
     pub fn standby_in_step(&self, id: &ContainerId) -> Option<SiteId> {
         let owner = self.container(id)?.owner;
         self.in_step(id)?.standby.filter(|site| *site != owner && self.keeps_checkpoint(site, id))
-    }
-
-    pub(super) fn fold_in_step_into(&self, root: Hash) -> Hash {
-        let all = &self.extensions.failover.in_step;
-        if all.len() == 0 { root } else { Hash::of_parts("godwit/state-in-step", &[&root.0, &all.root().0]) }
     }
 }

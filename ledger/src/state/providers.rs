@@ -17,9 +17,4 @@ impl State {
     pub fn next_provider_version(&self, operator: OperatorId) -> u64 {
         self.provider(operator).map_or(1, |last| last.version.saturating_add(1))
     }
-
-    pub(super) fn fold_providers_into(&self, root: Hash) -> Hash {
-        let all = &self.extensions.providers;
-        if all.len() == 0 { root } else { Hash::of_parts("godwit/state-providers", &[&root.0, &all.root().0]) }
-    }
 }

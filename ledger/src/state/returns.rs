@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use godwit_protocol::returns::DueReturn;
-use godwit_protocol::{ContainerId, Hash, SiteId, Time};
+use godwit_protocol::{ContainerId, SiteId, Time};
 
 use super::{Container, State};
 
@@ -47,10 +47,5 @@ impl State {
     fn owners_ahead(&self, owner: &SiteId, site: &SiteId) -> u64 {
         let owners = self.returning_to(site).filter_map(|id| Some(self.container(&id)?.owner));
         owners.filter(|other| other < owner).collect::<BTreeSet<_>>().len() as u64
-    }
-
-    pub(super) fn fold_first_sites_into(&self, root: Hash) -> Hash {
-        let all = &self.extensions.first_sites;
-        if all.len() == 0 { root } else { Hash::of_parts("godwit/state-first-sites", &[&root.0, &all.root().0]) }
     }
 }

@@ -101,8 +101,14 @@ impl State {
 
     /// The roots of a sealed state.
     pub(crate) fn roots(&self) -> Roots {
-        let seats = self.extensions.volumes.fold_into(self.charter().fold_into(self.seats.root()));
-        let seats = self.fold_in_step_into(self.fold_agreements_into(self.fold_first_sites_into(seats)));
+        let all = &self.extensions;
+        let seats = all.volumes.fold_into(self.charter().fold_into(self.seats.root()));
+        let seats = all.first_sites.fold_into("godwit/state-first-sites", seats);
+        let seats = all.agreements.fold_into("godwit/state-agreements", seats);
+        let seats = all.failover.in_step.fold_into("godwit/state-in-step", seats);
+        let seats = all.fleets.fold_into("godwit/state-fleets", seats);
+        let seats = all.providers.fold_into("godwit/state-providers", seats);
+        let seats = all.reboots.fold_into("godwit/state-reboots", seats);
         Roots {
             mesh: self.mesh,
             membership_epoch: self.membership_epoch,
@@ -110,7 +116,7 @@ impl State {
             authors: self.authors.root(),
             containers: self.containers.root(),
             auctions: self.auctions.root(),
-            seats: self.fold_reboots_into(self.fold_providers_into(self.fold_fleets_into(seats))),
+            seats,
             extensions: self.extensions.is_in_force().then(|| self.extension_roots()),
         }
     }

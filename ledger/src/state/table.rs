@@ -143,6 +143,11 @@ impl<K: Key + Serialize, V: Clone + Serialize> Table<K, V> {
         self.buckets.as_ref().map_or_else(|| self.entries.hash(), |buckets| buckets.root())
     }
 
+    /// Folds a sealed table into another root, unless it is empty. The list of roots is fixed, because released clients decode it.
+    pub fn fold_into(&self, domain: &'static str, root: Hash) -> Hash {
+        if self.len() == 0 { root } else { Hash::of_parts(domain, &[&root.0, &self.root().0]) }
+    }
+
     /// An entry of a sealed table, with its proof.
     pub fn prove(&self, key: &K) -> Option<(V, EntryPath)> {
         let value = self.get(key)?.clone();
