@@ -3,7 +3,7 @@
 //! The default tenant's names come first, then those of the operator's other tenants, and then those of guests. Within one of these a
 //! container or a fleet goes before a project. A project's name goes before a short beginning of a container's id.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use clap::Args;
 use godwit_api::error::{ApiProblem, Kind};
@@ -87,6 +87,15 @@ pub async fn find_container_first(api: &ApiClient, name: &str, scope: &ScopeArgs
         return Ok(Subject::Container { key: first.container.to_string(), hides_project: false });
     }
     Ok(subject)
+}
+
+/// The members of each group, sorted by their first names. A container outside any group is one of its own.
+pub fn groups<'a>(containers: impl IntoIterator<Item = &'a ContainerView>) -> Vec<Vec<&'a ContainerView>> {
+    let mut by_leader = BTreeMap::<_, Vec<_>>::new();
+    containers.into_iter().for_each(|one| by_leader.entry(one.leader()).or_default().push(one));
+    let mut groups = Vec::from_iter(by_leader.into_values());
+    groups.sort_by_key(|members| &members[0].name);
+    groups
 }
 
 impl Parts {

@@ -2,8 +2,6 @@
 //!
 //! Non-goal: atomicity. Each handoff has its own auction, and one that fails leaves the others as they are.
 
-use std::collections::BTreeMap;
-
 use godwit_api::view::{ContainerState, ContainerView, Migrate, OfferView};
 use godwit_options::error::chain;
 use godwit_project::client::ApiClient;
@@ -16,6 +14,7 @@ use serde::Serialize;
 use super::request::{EndedOffer, offer_when_settled, poll_end, site_named};
 use super::{MigrateArgs, follow};
 use crate::cli::losses::lost_memory;
+use crate::cli::subjects;
 
 const IS_THERE: &str = "it is there already";
 
@@ -49,13 +48,9 @@ pub(super) async fn migrate(
         Some(name) => Some(site_named(api, name).await?),
         None => None,
     };
-    let mut units = BTreeMap::<_, Vec<&ContainerView>>::new();
-    project.iter().for_each(|one| units.entry(one.leader()).or_default().push(one));
-    let mut units = Vec::from_iter(units.into_values());
-    units.sort_by_key(|unit| unit[0].name.clone());
     let mut moves = Vec::new();
     let (api, mut is_site_away) = (&api.retrying(), false);
-    for unit in units {
+    for unit in subjects::groups(project) {
         let (containers, site) = (unit.iter().map(|one| one.name.clone()).collect(), unit[0].owner_name.clone());
         let is_there = Some(unit[0].owner) == prefer && unit[0].offer.is_none();
         let stayed = if is_there { Some(IS_THERE.to_owned()) } else { reason_to_skip(&unit) };

@@ -2,8 +2,6 @@
 //!
 //! Invariant: the refusal of one service keeps no other from its change.
 
-use std::collections::BTreeMap;
-
 use godwit_api::view::{ChangeFleet, ContainerView, OnSiteLoss, Update, Updated};
 use godwit_project::client::ApiClient;
 use godwit_project::terminal::error::CliError;
@@ -13,7 +11,7 @@ use godwit_protocol::container::Kind;
 use crate::cli::container_text::done;
 use crate::cli::fleet_changes::{WaitArgs, change_service};
 use crate::cli::several::Failures;
-use crate::cli::subjects::Parts;
+use crate::cli::subjects::{self, Parts};
 
 pub(super) async fn protect(
     api: &ApiClient,
@@ -30,13 +28,8 @@ pub(super) async fn protect(
         Some(OnSiteLoss::Resume) => "resumes at a standby",
         None => "updated",
     };
-    let mut groups = BTreeMap::<_, Vec<_>>::new();
-    let singles = project.containers.iter().filter(|one| one.fleet.is_none());
-    singles.for_each(|one| groups.entry(one.leader()).or_default().push(one));
-    let mut groups = Vec::from_iter(groups);
-    groups.sort_by_key(|(_, members)| &members[0].name);
-    for (leader, members) in groups {
-        let (on_site_loss, id) = (action_for(members[0], update), leader.to_string());
+    for members in subjects::groups(project.containers.iter().filter(|one| one.fleet.is_none())) {
+        let (on_site_loss, id) = (action_for(members[0], update), members[0].leader().to_string());
         let path = ["v1", "containers", &id, "update"];
         let answer: Result<Updated, _> = api.post(&path, &Update { on_site_loss, ..update.clone() }).await;
         if failures.check(&members[0].name, answer)?.is_some() {
