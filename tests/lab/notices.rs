@@ -57,8 +57,10 @@ fn programs_in_a_vehicle_and_in_its_containers_learn_of_a_move() -> Result<()> {
         let file = car.file(log);
         move || Ok(fs::read_to_string(&file)?)
     };
-    prints(events("py.log"), &["the vehicle: attached at s1", "py: running at s1"])?;
-    prints(events("c.log"), &["attached", "running"])?;
+    // A site may list the containers before it has confirmed the attachment, so these two events come in either order.
+    let begins = |log, parts: [&str; 2]| parts.into_iter().try_for_each(|part| prints(events(log), &[part]));
+    begins("py.log", ["the vehicle: attached at s1", "py: running at s1"])?;
+    begins("c.log", ["attached", "running"])?;
 
     car.cross(1, Duration::from_secs(8), &[])?;
     car.sees("s2", "py", "s2")?;

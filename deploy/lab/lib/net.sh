@@ -35,8 +35,9 @@ backbone_make() {
   [ -d /run/netns ] || : >"$LAB_DIR/.made-run-netns"
   ip netns add "$NETNS"
   # No multicast snooping: mDNS reaches every site without a querier.
+  # A bridge without an address of its own takes one of its ports, and changes it when that site loses its power.
   ip -n "$NETNS" link set lo up
-  ip -n "$NETNS" link add mesh type bridge stp_state 0 forward_delay 0 mcast_snooping 0
+  ip -n "$NETNS" link add mesh address 02:67:00:00:00:fe type bridge stp_state 0 forward_delay 0 mcast_snooping 0
   ip -n "$NETNS" addr add "$BACKBONE_IP/24" dev mesh
   ip -n "$NETNS" link set mesh up
   nsenter --net="/run/netns/$NETNS" sysctl -qw net.ipv4.ip_forward=1 net.ipv4.conf.all.rp_filter=0 net.ipv4.conf.mesh.rp_filter=0 \
