@@ -36,17 +36,28 @@ pub const LEASE: Definition = Definition::number(
     6_000,
     3_000,
     LEASE_MAX.0,
-    "Time for which a protected container stays reachable without the validators, and so until its takeover, in milliseconds",
+    "Time for which a protected container stays reachable without the validators, and so until its takeover, in milliseconds. \
+     While it is not set, a site with prompt renewals asks for as little as 3000",
 );
 
 /// How a standby brings a container back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Recovery {
-    /// From its image, with its files as last copied.
+    /// From its image, with its files.
     Restart,
-    /// From its last complete checkpoint.
+    /// From its last complete checkpoint, or from its files if it has synced a write since.
     Resume,
+    /// From its last complete checkpoint in any case. Rules 6.
+    Rewind,
+}
+
+impl Recovery {
+    /// Whether its checkpoints have the container's memory.
+    #[must_use]
+    pub const fn copies_memory(self) -> bool {
+        !matches!(self, Self::Restart)
+    }
 }
 
 /// The setting of a protected container.

@@ -2,6 +2,7 @@
 //! link the whole harness.
 
 mod accelerators;
+mod acknowledged;
 mod activities;
 mod admission;
 mod age;

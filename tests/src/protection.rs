@@ -85,16 +85,31 @@ impl Mesh {
         })
     }
 
-    /// Waits until `viewer` sees a standby with a copy that was taken after this call, and returns that site.
+    /// Waits until `viewer` sees a standby with a copy that was taken after this call, and returns that site. The copy of a `resume`
+    /// container has its memory, unless that has a fault. So the container must not keep syncing.
     ///
     /// # Errors
     /// If none gets one in time.
     pub fn fresh_standby(&self, viewer: &Node, name: &str) -> Result<Node> {
+        self.fresh_copy(viewer, name, true)
+    }
+
+    /// As [`Self::fresh_standby`], and any copy counts unless `awaits_memory`.
+    ///
+    /// # Errors
+    /// If none gets one in time.
+    pub fn fresh_copy(&self, viewer: &Node, name: &str, awaits_memory: bool) -> Result<Node> {
         let since = now_ms();
         self.until("a standby has a new copy", LONG, |mesh| {
             let (asked, protection) = (now_ms(), viewer.line(name)?["protection"].take());
             let is_new = protection["copy_age_ms"].as_u64().is_some_and(|age| asked.saturating_sub(age) > since);
             ensure!(protection["protected"] == true && is_new, "{protection}");
+            ensure!(
+                !awaits_memory
+                    || protection["on_site_loss"] != "resume"
+                    || protection["copy"] != "files"
+                    || protection["problem"].is_string()
+            );
             mesh.named(protection["standby_name"].as_str().unwrap_or_default()).cloned()
         })
     }

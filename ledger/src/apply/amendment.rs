@@ -26,7 +26,9 @@ impl State {
             MeshChange::SetTimeBack => Ok(()),
             MeshChange::Reclaim { container } if self.in_doubt().any(|(id, _)| id == *container) => Ok(()),
             MeshChange::Reclaim { .. } => Err(Refusal::NotInDoubt),
-            MeshChange::Abandon { site, restart } if self.abandoned(*site, *restart).is_empty() => {
+            MeshChange::Abandon { site, restart }
+                if self.abandoned(*site, *restart).is_empty() && self.stale_at(site).is_empty() =>
+            {
                 Err(Refusal::NoChange)
             }
             MeshChange::Abandon { .. } => Ok(()),

@@ -16,11 +16,11 @@ impl Work {
         self.owned(author, id)?;
         self.check_epoch(id, status.epoch)?;
         self.state.check_may_seek(id)?;
-        if self.state.in_step(id).map(|entry| entry.since) != status.follows {
+        if self.state.in_step(id).map(|entry| entry.since) != status.follows || !self.state.keeps_writes(id) {
             return Err(Refusal::StatusOvertaken);
         }
         let has_standby = match status.currency {
-            Currency::Stale | Currency::Untracked => true,
+            Currency::Stale => true,
             Currency::StillInStep => self.state.standby_in_step(id).is_some(),
             Currency::InStep { term } => self.state.standby(id).is_some_and(|standby| standby.term == term),
         };
@@ -30,7 +30,6 @@ impl Work {
     pub(super) fn copy_status(&mut self, status: &CopyStatus) {
         let CopyStatus { container, epoch, process, .. } = *status;
         let standby = match status.currency {
-            Currency::Untracked => return self.state.extensions.failover.in_step.remove(&container),
             Currency::Stale => None,
             Currency::StillInStep => self.state.standby_in_step(&container),
             Currency::InStep { term } => {

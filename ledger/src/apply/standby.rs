@@ -6,6 +6,7 @@ use godwit_protocol::container::{Kind, Needs};
 use godwit_protocol::protection::{INTERVALS, Protection, Recovery};
 use godwit_protocol::record::failover::StandbyBid;
 use godwit_protocol::record::offer::DEFAULT_WINDOW;
+use godwit_protocol::version::IN_STEP_RULES;
 use godwit_protocol::{ContainerId, Event, Hash, SiteId};
 
 use super::Work;
@@ -40,7 +41,9 @@ impl State {
             Err(Refusal::TooFewToProtect(self.validators().len()))
         } else if !(least..=most).contains(&protection.every) {
             Err(Refusal::CheckpointInterval { least, most })
-        } else if kind == Kind::Stateless && protection.recovery == Recovery::Resume {
+        } else if protection.recovery == Recovery::Rewind && self.rules() < IN_STEP_RULES {
+            Err(Refusal::NeedsRules { needed: IN_STEP_RULES, rules: self.rules() })
+        } else if kind == Kind::Stateless && protection.recovery.copies_memory() {
             Err(Refusal::NothingToResume)
         } else {
             check_fence(added)
@@ -96,6 +99,9 @@ impl Work {
         for member in self.state.group_members(&id) {
             let profile = &mut self.state.containers.modify(&member).expect("members are live").register.profile;
             *profile = profile.protected();
+        }
+        if protection.recovery == Recovery::Rewind {
+            self.state.extensions.failover.in_step.remove(&id);
         }
         let (standby, auction) = (self.state.standby(&id).cloned(), None);
         self.state.extensions.failover.protected.insert(id, Protected { protection, standby, auction });

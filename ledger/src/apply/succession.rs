@@ -5,7 +5,7 @@
 
 use godwit_protocol::event::EndReason;
 use godwit_protocol::planted::{self, Bug};
-use godwit_protocol::protection::{Checkpoint, Content, Recovery};
+use godwit_protocol::protection::{Checkpoint, Content};
 use godwit_protocol::record::recovery::{Explanation, PassCause, PassOn, Recovered, RecoveryOutcome, TakeBack};
 use godwit_protocol::{ContainerId, Epoch, Event, RecordId, SiteId};
 
@@ -119,7 +119,7 @@ impl Work {
 
     /// Records the loss of memory of a container that was to resume.
     pub(super) fn note_restart(&mut self, record: RecordId, container: ContainerId, site: SiteId, reason: Explanation) {
-        if self.state.protected(&container).is_some_and(|its| its.protection.recovery == Recovery::Resume) {
+        if self.state.protected(&container).is_some_and(|its| its.protection.recovery.copies_memory()) {
             self.events.push(Event::MemoryLost { record, container, site, reason: reason.clone() });
             let at = self.at;
             self.succession(container).memory_loss = Some(MemoryLoss { record, at, site, reason });

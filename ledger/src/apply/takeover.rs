@@ -72,6 +72,11 @@ impl State {
         open.map_or(Ok(()), |set| Err(Refusal::FormerLeases(set.membership)))
     }
 
+    /// The containers of a site that `Abandon` leaves to a takeover from their stale copies.
+    pub(crate) fn stale_at(&self, site: &SiteId) -> Vec<ContainerId> {
+        self.protected_of(site).map(|(id, ..)| id).filter(|id| self.has_stale_copy(id)).collect()
+    }
+
     /// The containers that `Abandon` takes from a site, each with the site that starts it anew.
     #[must_use]
     pub fn abandoned(&self, site: SiteId, restart: bool) -> Vec<(ContainerId, Option<SiteId>)> {
@@ -91,7 +96,8 @@ impl State {
             home_of(id).filter(|home| restart && is_able(home) && is_common(home) && self.allows(id, home))
         };
         let owned = self.containers().filter(|(_, known)| known.owner == site && !known.open.is_some_and(is_taken));
-        let members = owned.filter(|(id, _)| self.leader(id) == **id).flat_map(|(id, _)| self.group_members(id));
+        let leaders = owned.filter(|(id, _)| self.leader(id) == **id && !self.has_stale_copy(id));
+        let members = leaders.flat_map(|(id, _)| self.group_members(id));
         // Its fleet starts a replica anew.
         let is_replica = |id: &ContainerId| {
             self.fleet_of(id).is_some_and(|its| matches!(its.terms.rule, godwit_protocol::fleet::Rule::Replicas(_)))
@@ -223,6 +229,7 @@ impl Work {
                 self.note_restart(record, container, heir, Text::clipped("the operators gave up its site"));
             }
         }
+        self.state.stale_at(&site).iter().for_each(|id| self.state.extensions.failover.in_step.remove(id));
     }
 
     /// Takes a container from a site that may still run it, without a checkpoint.

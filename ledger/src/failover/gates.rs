@@ -15,7 +15,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use godwit_protocol::planted::{self, Bug};
 use godwit_protocol::record::failover::{CopyStatus, Currency, FailoverChange};
-use godwit_protocol::version::IN_STEP_RULES;
 use godwit_protocol::{ContainerId, Epoch, Millis, SiteId, Time};
 
 use super::AGAIN;
@@ -157,14 +156,13 @@ impl Gates {
 
     /// Follows the ledger's owners, protections and statements.
     fn follow(&mut self, state: &State, effects: &mut Vec<Effect>) {
-        let are_in_force = state.rules() >= IN_STEP_RULES;
         self.held.retain(|id, _| {
             let is_ours = state.container(id).is_some_and(|known| known.owner == self.me);
-            let stays = is_ours && are_in_force && state.protected(id).is_some();
+            let stays = is_ours && state.keeps_writes(id);
             effects.extend((!stays).then(|| Effect::Set(*id, if is_ours { Gate::Open } else { Gate::Shut })));
             stays
         });
-        for (id, known, _) in state.protected_of(&self.me).filter(|_| are_in_force) {
+        for (id, known, _) in state.protected_of(&self.me).filter(|(id, ..)| state.keeps_writes(id)) {
             let held = self.held.entry(id).or_default();
             if held.epoch != known.epoch {
                 *held = Held { epoch: known.epoch, ..Held::default() };

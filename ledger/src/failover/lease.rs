@@ -7,11 +7,12 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use godwit_protocol::planted::{self, Bug};
-use godwit_protocol::protection::{FailoverMessage, Grant, LeaseRequest};
+use godwit_protocol::protection::{FailoverMessage, Grant, LEASE, LeaseRequest};
 use godwit_protocol::record::failover::FailoverChange;
 use godwit_protocol::version::RECOVERY_RULES;
 use godwit_protocol::{ContainerId, Epoch, Millis, Signed, SiteId, Time};
 
+use super::pace::Pace;
 use super::{Effect, Lease, Now, Step};
 
 /// The requests whose grants are still awaited: those of one lease time.
@@ -36,6 +37,9 @@ pub(super) struct Lessee {
     answered: Option<Time>,
     /// The membership epoch of the last request, once it is granted.
     granted: Option<u64>,
+    pub pace: Pace,
+    /// When the next request is due, or the first that was not granted.
+    due: Option<Time>,
 }
 
 /// A change of these calls for a new request at once.
@@ -79,9 +83,15 @@ impl Lessee {
     }
 
     /// Asks three times in a lease time, and four times as often while the validators do not grant.
-    pub fn renew(&mut self, step: &mut Step<'_>) {
-        let (state, me, usual) = (step.state, self.successor.unwrap_or(step.me), step.state.lease_time());
+    pub fn renew(&mut self, step: &mut Step<'_>, has_gates: bool) {
+        let (state, me, longest) = (step.state, self.successor.unwrap_or(step.me), step.state.lease_time());
         let owned = || state.protected_of(&me);
+        // A shorter lease makes takeovers likelier, so it is for those that lose no write. A site that stops may be back in time.
+        let is_paced = has_gates
+            && !self.is_stopping
+            && state.parameters().get(LEASE.key).is_none()
+            && owned().all(|(id, ..)| state.standby_in_step(&id).is_some());
+        let usual = if is_paced { self.pace.duration(longest) } else { longest };
         let terms = Terms {
             containers: owned().map(|(id, container, _)| (id, container.epoch)).collect(),
             membership: state.membership_epoch(),
@@ -100,7 +110,7 @@ impl Lessee {
             *last == Terms { membership, ..terms.clone() } && step.now.uptime.since(at.uptime) < wait
         };
         if self.is_silent || (terms.containers.is_empty() && !(terms.is_suspected && state.is_eligible(&me))) {
-            self.last = None;
+            (self.last, self.due) = (None, None);
         } else if !self.last.as_ref().is_some_and(is_recent) {
             let holders = owned().flat_map(|(id, ..)| state.holders(&id)).map(|holder| holder.site);
             self.ask(step, terms, state.validators().iter().copied().chain(holders).collect());
@@ -148,6 +158,8 @@ impl Lessee {
         let opened = pending.terms.containers.iter().filter(is_ours);
         let opened = opened.filter(|(id, _)| !self.is_stopping && !state.may_be_taken_over(id));
         step.effects.extend(opened.map(|(id, epoch)| Effect::Fence(*id, *epoch, lease)));
+        let (asked, next) = (pending.asked.uptime, Millis(pending.terms.duration.0 / 3));
+        self.pace.granted(lease.until.uptime, self.due.replace(asked.after(next)).map_or(asked, |due| due.min(asked)));
         self.pending.drain(..=index);
         self.granted = self.pending.is_empty().then_some(membership);
     }

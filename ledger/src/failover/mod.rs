@@ -13,6 +13,7 @@ pub mod gates;
 mod grantor;
 mod lease;
 mod owner;
+mod pace;
 mod recovery;
 mod standby;
 #[cfg(test)]
@@ -291,7 +292,10 @@ impl Failover {
                 }
                 return step.effects;
             }
-            Input::Fenced(container, epoch, lease) => self.owner.fenced(container, epoch, lease),
+            Input::Fenced(container, epoch, lease) => {
+                self.lessee.pace.fenced(now.uptime, lease.until.uptime);
+                self.owner.fenced(container, epoch, lease);
+            }
             Input::Unfenced(container) => drop(self.recoveries.unfenced.insert(container)),
             Input::Copied(container, result) => self.owner.copied(now.uptime, container, result),
             Input::Outdated(container) => self.owner.outdated(container),
@@ -321,7 +325,7 @@ impl Failover {
                 self.is_reexecuting = true;
             }
         }
-        self.lessee.renew(&mut step);
+        self.lessee.renew(&mut step, self.owner.has_gates);
         if self.is_reexecuting {
             return step.effects;
         }

@@ -7,8 +7,7 @@ use std::collections::BTreeMap;
 
 use godwit_protocol::bounded::List;
 use godwit_protocol::protection::Recovery;
-use godwit_protocol::record::failover::{CopyStatus, Currency, FailoverChange};
-use godwit_protocol::version::IN_STEP_RULES;
+use godwit_protocol::record::failover::FailoverChange;
 use godwit_protocol::{ContainerId, Epoch, Millis, Time};
 
 use super::attempts::{Attempts, FIRST_WAIT};
@@ -152,19 +151,8 @@ impl Owner {
             if doubt.is_none() {
                 owned.confirm(step, id, protected);
             }
-            if let Some(entry) = state.in_step(&id).filter(|_| !self.has_gates && state.check_may_seek(&id).is_ok()) {
-                // A former owner's statement would keep every standby from a takeover.
-                let (epoch, follows, currency) = (container.epoch, Some(entry.since), Currency::Untracked);
-                step.append(FailoverChange::CopyStatus(CopyStatus {
-                    container: id,
-                    epoch,
-                    follows,
-                    process: 0,
-                    currency,
-                }));
-            }
             // Before the first statement any checkpoint could be taken over.
-            let awaits_status = self.has_gates && state.rules() >= IN_STEP_RULES && state.in_step(&id).is_none();
+            let awaits_status = self.has_gates && state.keeps_writes(&id) && state.in_step(&id).is_none();
             let awaits_last_copy = owned.last_copy != LastCopy::Unwanted;
             match owned.lease.filter(|lease| step.now.uptime < lease.until.uptime || awaits_last_copy) {
                 Some(_) if awaits_status || recoveries.is_down(state, me, &id) => owned.last_copy = LastCopy::Unwanted,

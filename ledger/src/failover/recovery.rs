@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use godwit_protocol::bounded::Text;
 use godwit_protocol::planted::{self, Bug};
-use godwit_protocol::protection::{Content, Recovery};
+use godwit_protocol::protection::Content;
 use godwit_protocol::record::failover::FailoverChange;
 use godwit_protocol::record::recovery::{Explanation, PassCause, PassOn, Recovered, RecoveryOutcome};
 use godwit_protocol::{ContainerId, Epoch, Millis, RecordId, SiteId, Time};
@@ -263,7 +263,7 @@ pub fn yields_after_reboot(state: &State, id: &ContainerId) -> bool {
 }
 
 fn is_to_resume(state: &State, id: &ContainerId) -> bool {
-    state.protected(id).is_some_and(|its| its.protection.recovery == Recovery::Resume)
+    state.protected(id).is_some_and(|its| its.protection.recovery.copies_memory())
 }
 
 /// Whether an order would give up memory that a suspected site may yet return with, as after a common loss of power.

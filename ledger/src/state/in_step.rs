@@ -3,10 +3,12 @@
 //! Invariant: a container with an entry comes back from no other checkpoint than that standby's.
 
 use godwit_protocol::planted::{self, Bug};
+use godwit_protocol::protection::Recovery;
+use godwit_protocol::version::IN_STEP_RULES;
 use godwit_protocol::{ContainerId, Epoch, SiteId};
 use serde::{Deserialize, Serialize};
 
-use super::State;
+use super::{Holder, State};
 use crate::block::Height;
 
 /// An owner's last statement on the copies of a container. A container without one is taken over from any checkpoint.
@@ -23,6 +25,13 @@ pub struct InStep {
 }
 
 impl State {
+    /// Whether a container is protected in a way that keeps its acknowledged writes.
+    #[must_use]
+    pub fn keeps_writes(&self, id: &ContainerId) -> bool {
+        self.rules() >= IN_STEP_RULES
+            && self.protected(id).is_some_and(|its| its.protection.recovery != Recovery::Rewind)
+    }
+
     /// The last statement on a container's copies.
     #[must_use]
     pub fn in_step(&self, id: &ContainerId) -> Option<&InStep> {
@@ -33,6 +42,14 @@ impl State {
     #[must_use]
     pub fn is_stale(&self, id: &ContainerId, site: &SiteId) -> bool {
         self.in_step(id).is_some_and(|entry| entry.standby != Some(*site)) && !planted::is(Bug::TakeOverStaleCopy)
+    }
+
+    /// Whether a site keeps a complete copy of a container, and all copies are stale.
+    #[must_use]
+    pub fn has_stale_copy(&self, id: &ContainerId) -> bool {
+        let confirmed = self.succession(id).and_then(|succession| succession.confirmed);
+        let is_kept = |holder: &Holder| holder.term.is_some() && holder.term <= confirmed;
+        self.in_step(id).is_some_and(|entry| entry.standby.is_none()) && self.holders(id).iter().any(is_kept)
     }
 
     /// The site that is in step, while it keeps its checkpoint and does not own the container.

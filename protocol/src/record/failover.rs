@@ -127,8 +127,6 @@ pub enum Currency {
     },
     /// The same as before.
     StillInStep,
-    /// The owner holds no replies, and any checkpoint may be taken over, as before the first statement.
-    Untracked,
 }
 
 /// The terms of a bid for a standby's role.

@@ -34,7 +34,7 @@ pub struct Application {
 }
 
 /// How an application's image is run, and how the application is used.
-#[derive(Debug)]
+#[derive(Clone, Copy, Debug)]
 pub struct Recipe {
     /// The name of its root, its image and its container.
     pub name: &'static str,
@@ -266,6 +266,12 @@ impl Client {
         let input = child.stdin.take().context("no stdin")?;
         let output = BufReader::new(child.stdout.take().context("no stdout")?);
         Ok(Self { child, input, output })
+    }
+
+    /// Its process.
+    #[must_use]
+    pub fn pid(&self) -> Pid {
+        Pid::from_raw(self.child.id().cast_signed())
     }
 
     /// Its answer.

@@ -46,7 +46,7 @@ spec:
                   description: The vehicles that it follows, by name or id.
                 onSiteLoss:
                   type: string
-                  enum: [wait, restart, resume]
+                  enum: [wait, restart, resume, rewind]
                   description: What happens when its site is lost. The default is wait.
                 checkpointEverySeconds: { type: integer, minimum: 1, maximum: 86400, description: The time between two checkpoints. }
                 maxDowntimeMs: { type: integer, minimum: 0, description: A site that predicts a longer downtime declines. }

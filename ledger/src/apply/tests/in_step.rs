@@ -1,9 +1,11 @@
 //! Rules 6: only the standby that is in step takes over.
 
-use godwit_protocol::Message;
+use godwit_protocol::protection::{Protection, Recovery};
+use godwit_protocol::record::amendment::MeshChange;
 use godwit_protocol::record::failover::FailoverChange::{self, Suspect};
 use godwit_protocol::record::failover::{CopyStatus, Currency};
 use godwit_protocol::record::recovery::{PassCause, RecoveryOutcome};
+use godwit_protocol::{Message, Millis};
 
 use super::refuses;
 use super::succession::{confirm, epoch, pass_on, receive, recovered, take_over};
@@ -46,11 +48,28 @@ fn a_stale_copy_is_kept_and_neither_taken_over_nor_passed_to() {
 }
 
 #[test]
-fn an_owner_that_holds_no_replies_lets_any_checkpoint_count_again() {
+fn operators_who_give_up_the_owner_get_the_stale_copy_and_may_then_give_that_up_too() {
+    let mut mesh = protected_at(6);
+    let abandon = |mesh: &Mesh| mesh.amendment(MeshChange::Abandon { site: site(0), restart: false }, &[1, 2, 3]);
+    mesh.say(0, in_step(&mesh));
+    mesh.say(0, status(&mesh, Currency::Stale));
+    mesh.say(1, abandon(&mesh));
+    assert_eq!(mesh.state.check_copy(&site(1), &checkpoint(&mesh, 0)), Ok(()));
+    mesh.say(1, abandon(&mesh));
+    assert!(mesh.state.container(&container(1)).is_none());
+}
+
+#[test]
+fn any_checkpoint_counts_for_a_container_that_rewinds() {
+    let protection = Some(Protection { recovery: Recovery::Rewind, every: Millis(5_000) });
+    let rewind = Message::from(FailoverChange::Protect { container: container(1), protection });
+    refuses(&mut protected_at(5), vec![(0, rewind.clone(), Refusal::NeedsRules { needed: 6, rules: 5 })]);
     let mut mesh = protected_at(6);
     mesh.say(0, status(&mesh, Currency::Stale));
-    mesh.say(0, status(&mesh, Currency::Untracked));
+    mesh.say(0, rewind);
     assert_eq!(mesh.state.check_copy(&site(1), &checkpoint(&mesh, 0)), Ok(()));
+    let late = status(&mesh, Currency::Stale);
+    refuses(&mut mesh, vec![(0, late, Refusal::StatusOvertaken)]);
 }
 
 #[test]

@@ -36,6 +36,7 @@ mod cache;
 mod changes;
 mod edit;
 mod files;
+mod log;
 mod mapping;
 mod pages;
 mod parallel;
@@ -57,6 +58,7 @@ use std::time::Duration;
 
 pub use cache::ChunkCache;
 pub use changes::changes;
+pub use log::{Gathered, Logged, Replay, TreeId, TreeLog, WriteLog};
 pub use path::{LayerPath, NotInside};
 pub use receiver::{Receiver, Round, Session};
 pub use saved::{TreeSaver, saved_changes};
@@ -142,6 +144,8 @@ pub enum LayerError {
     NoRoom(u64),
     #[error("the disk is full except for its reserve of {0} bytes")]
     Full(u64),
+    #[error("more than {0} bytes were synced at once")]
+    TooMuchSynced(usize),
 }
 
 impl LayerError {

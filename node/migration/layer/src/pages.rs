@@ -48,6 +48,19 @@ impl Pages {
         data.is_empty().then_some(())
     }
 
+    /// The byte range of each of these pages in a chunk of this length.
+    pub fn of(self, length: usize) -> impl Iterator<Item = Range<usize>> {
+        (0..length)
+            .step_by(PAGE)
+            .filter(move |start| self.has(*start))
+            .map(move |start| start..length.min(start + PAGE))
+    }
+
+    /// Whether the page at this offset is among them.
+    pub const fn has(self, offset: usize) -> bool {
+        self.0 >> (offset / PAGE) & 1 == 1
+    }
+
     /// The byte ranges of adjacent pages.
     fn runs(self) -> impl Iterator<Item = Range<usize>> {
         let mut rest = self.0;
@@ -67,14 +80,41 @@ impl Pages {
 pub struct PageSums(HashMap<Hash, Arc<[u64]>>);
 
 impl PageSums {
+    pub fn of(bytes: &[u8]) -> Arc<[u64]> {
+        bytes.chunks(PAGE).map(sum).collect()
+    }
+
     pub fn add(&mut self, hash: Hash, bytes: &[u8]) {
-        if bytes.len() >= PATCHED_MIN && self.0.len() < SUMS_MAX {
-            self.0.insert(hash, bytes.chunks(PAGE).map(sum).collect());
+        if bytes.len() >= PATCHED_MIN {
+            self.insert(hash, Self::of(bytes));
         }
     }
 
-    pub fn remove(&mut self, hash: &Hash) {
-        self.0.remove(hash);
+    pub fn insert(&mut self, hash: Hash, sums: Arc<[u64]>) {
+        if self.0.len() < SUMS_MAX {
+            self.0.insert(hash, sums);
+        }
+    }
+
+    pub fn get(&self, hash: &Hash) -> Option<Arc<[u64]>> {
+        self.0.get(hash).cloned()
+    }
+
+    pub fn remove(&mut self, hash: &Hash) -> Option<Arc<[u64]>> {
+        self.0.remove(hash)
+    }
+
+    pub fn retain(&mut self, keeps: impl Fn(&Hash) -> bool) {
+        self.0.retain(|hash, _| keeps(hash));
+    }
+
+    /// The pages of `bytes`, which have the checksums `sums`, that differ from a chunk with those of `basis`, or else from zeros.
+    pub fn lacking(basis: Option<&[u64]>, sums: &[u64], bytes: &[u8]) -> Pages {
+        let differs = |(index, page): &(usize, &[u8])| match basis {
+            Some(basis) => basis.get(*index) != sums.get(*index),
+            None => **page != [0; PAGE][..page.len()],
+        };
+        Pages(bytes.chunks(PAGE).enumerate().filter(differs).fold(0, |pages, (index, _)| pages | 1 << index))
     }
 
     /// The pages of a chunk's new `bytes` that a file with the content `old` lacks.

@@ -1,5 +1,6 @@
 //! A parallel map on scoped threads, for the file system calls and hashing of a scan.
 
+use std::sync::LazyLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// Threads that read. BLAKE3 keeps up with memory on a few; the rest are for who lives here.
@@ -7,7 +8,9 @@ const READERS_MAX: usize = 4;
 
 /// Does the same for every item, by a few threads, each with a buffer of its own. The results are in the order of the items.
 pub fn parallel<T: Sync, R: Send>(items: &[T], work: impl Fn(&mut Vec<u8>, &T) -> R + Sync) -> Vec<R> {
-    let threads = std::thread::available_parallelism().map_or(1, |n| n.get().min(READERS_MAX)).min(items.len());
+    // Asking reads several files.
+    static PROCESSORS: LazyLock<usize> = LazyLock::new(|| std::thread::available_parallelism().map_or(1, usize::from));
+    let threads = PROCESSORS.min(READERS_MAX).min(items.len());
     if threads <= 1 {
         let mut buffer = Vec::new();
         return items.iter().map(|item| work(&mut buffer, item)).collect();

@@ -6,15 +6,18 @@
 use std::collections::{HashMap, HashSet};
 use std::io::{self, Write};
 use std::path::Path;
+use std::sync::Arc;
 
 use godwit_pack::{Id, Sender, Store, corrupt};
 use godwit_protocol::Hash;
+use parking_lot::RwLock;
 
-use crate::pages::Pages;
+use crate::log::{Logged, TreeId, TreeLog};
+use crate::pages::{PageSums, Pages};
 use crate::receiver::apply;
 use crate::scan::{Moment, Scanner};
 use crate::sender::tell;
-use crate::tree::{Entry, Kind, Tree};
+use crate::tree::{CELL, Entry, Kind, Tree};
 use crate::wire::{FromSource, GREETING, SessionError, decode};
 use crate::{Form, LayerError, Limits, files};
 
@@ -30,6 +33,8 @@ pub struct TreeSaver {
     tree: Tree,
     /// The node of each chunk, by its hash.
     chunks: HashMap<Hash, Id>,
+    /// The checksums of their pages, if the tree is [logged](Self::log).
+    sums: Option<Arc<RwLock<PageSums>>>,
     /// The entries of which the store has all chunks.
     sent: Tree,
     /// The last tree that was added, with the node of each entry and its own node.
@@ -48,10 +53,24 @@ impl TreeSaver {
             scanner: Scanner::open(root, form, Limits::default())?,
             tree: Tree::default(),
             chunks: HashMap::new(),
+            sums: None,
             sent: Tree::default(),
             finished: None,
             generation: 0,
         })
+    }
+
+    /// Prepares for [`Self::log`]. Must precede the first round.
+    #[must_use]
+    pub fn with_log(mut self) -> Self {
+        self.sums = self.scanner.prepare_log().then(Arc::default);
+        self
+    }
+
+    /// Begins a log at the tree of the last round. None without [`Self::with_log`], and for a tmpfs, which nothing is synced to.
+    #[must_use]
+    pub fn log(&self, id: TreeId) -> Option<TreeLog> {
+        self.sums.as_ref().map(|sums| TreeLog::new(id, &self.scanner, &self.tree, sums))
     }
 
     /// Scans the tree, and adds the chunks that the store lacks. Returns the bytes of their new pieces.
@@ -74,6 +93,7 @@ impl TreeSaver {
                     Some(bytes) => {
                         let pieces = bytes.chunks(PIECE).map(|piece| sender.data(piece)).collect::<io::Result<_>>()?;
                         self.chunks.insert(hash, sender.node(&hash.0, pieces)?);
+                        self.sums.iter().for_each(|sums| sums.write().add(hash, &bytes));
                     }
                     None if moment == Moment::Running => complete.remove(path),
                     None => return Err(LayerError::Changed(path.as_path().to_owned()).into()),
@@ -98,6 +118,7 @@ impl TreeSaver {
         if self.chunks.len() > 2 * self.tree.totals().chunks {
             let used: HashSet<Hash> = self.tree.chunks().map(|(_, hash)| hash).collect();
             self.chunks.retain(|hash, _| used.contains(hash));
+            self.sums.iter().for_each(|sums| sums.write().retain(|hash| used.contains(hash)));
         }
         let (before, ids) = match self.finished.take() {
             Some(same) if same.0 == self.tree => return Ok(self.finished.insert(same).2),
@@ -130,11 +151,16 @@ impl TreeSaver {
     }
 }
 
-/// Writes a saved tree for [`Receiver::apply`](crate::Receiver::apply), which checks it.
+/// Writes a saved tree with its logged changes for [`Receiver::apply`](crate::Receiver::apply), which checks it.
 ///
 /// # Errors
 /// Those of the store and of `write`.
-pub fn saved_changes(store: &Store, id: &Id, form: Form, mut write: impl Write) -> Result<(), SessionError> {
+pub fn saved_changes(
+    store: &Store,
+    (id, logged): (&Id, Option<Logged<'_>>),
+    form: Form,
+    mut write: impl Write,
+) -> Result<(), SessionError> {
     let (mut entries, mut nodes, mut weight) = (Vec::new(), HashMap::new(), 0);
     for entry in store.node(id)?.children {
         let node = store.node(&entry)?;
@@ -152,27 +178,39 @@ pub fn saved_changes(store: &Store, id: &Id, form: Form, mut write: impl Write) 
         }
         entries.push(entry);
     }
-    let tree = apply(&Tree::default(), &[], entries)?;
+    let mut tree = apply(&Tree::default(), &[], entries)?;
+    logged.map_or(Ok(()), |logged| logged.apply(&mut tree))?;
     tree.check(&Tree::default(), form, &Limits::default())?;
     write.write_all(&GREETING)?;
     tell(&mut write, None, &tree, false)?;
     FromSource::End(tree.root()).write(&mut write)?;
-    for (place, hash) in tree.chunks() {
-        let (Some(node), Some((_, content, cell))) = (nodes.remove(&hash), tree.chunk(place)) else { continue };
-        let mut filled = Vec::new();
-        for piece in store.node(&node)?.children {
-            filled.extend(store.data(&piece)?);
-            if filled.len() > content.cell_length(cell) {
-                return Err(corrupt("an oversized chunk").into());
-            }
-        }
-        if filled.len() < content.cell_length(cell) {
-            return Err(corrupt("a truncated chunk").into());
+    let (saved, mut written) =
+        (|hash| nodes.get(&hash).map(|node| read_chunk(store, node)).transpose(), HashSet::new());
+    for (place, hash) in tree.chunks().filter(|(_, hash)| written.insert(*hash)) {
+        let Some((_, content, cell)) = tree.chunk(place) else { continue };
+        let filled = match (saved(hash)?, logged) {
+            (Some(bytes), _) => bytes,
+            (None, Some(logged)) => logged.chunk(hash, saved)?,
+            (None, None) => continue,
+        };
+        if filled.len() != content.cell_length(cell) {
+            return Err(corrupt("a chunk of the wrong length").into());
         }
         place.answer(&mut write, Pages::ALL, &Pages::ALL.gather(content, cell, &filled))?;
     }
     FromSource::End(tree.root()).write(&mut write)?;
     Ok(write.flush()?)
+}
+
+fn read_chunk(store: &Store, node: &Id) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    for piece in store.node(node)?.children {
+        bytes.extend(store.data(&piece)?);
+        if bytes.len() > CELL {
+            return Err(corrupt("an oversized chunk"));
+        }
+    }
+    Ok(bytes)
 }
 
 #[cfg(test)]
@@ -202,7 +240,7 @@ mod tests {
 
         let (mut store, mut changes) = (Store::open(&stored).unwrap(), Vec::new());
         store.receive(File::open(backup).unwrap(), io::sink(), |_, _| Ok(()), |_| ()).unwrap();
-        saved_changes(&store, &id, Form::Plain, &mut changes).unwrap();
+        saved_changes(&store, (&id, None), Form::Plain, &mut changes).unwrap();
         Receiver::open(&target, Form::Plain, Limits::default()).unwrap().apply(&changes[..]).unwrap();
         let [had, has] = [source, target].map(|tree| scan(&tree, Form::Plain, &Limits::default()).unwrap());
         assert_eq!(had, has);

@@ -5,21 +5,27 @@ mod index;
 mod layout;
 mod listing;
 mod scrub;
+mod syncs;
 mod tracking;
 
 use std::collections::{BTreeMap, HashMap};
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use rustix::fs::OFlags;
 use rustix::io::Errno;
 use rustix::time::{ClockId, clock_gettime};
 
 use self::index::{Fingerprint, Id, Index, What};
 use self::listing::Listing;
+pub(crate) use self::syncs::News;
 use self::tracking::Tracking;
+use crate::log::Records;
+use crate::parallel::parallel;
 use crate::path::LayerPath;
 use crate::track::{Coverage, Subscription, missed_change, proven, report_missed};
 use crate::tree::{Content, Tree};
@@ -30,6 +36,9 @@ const LARGE: u64 = 1 << 20;
 
 /// The bytes that are read in the time that a name takes.
 const NAME_COST: u64 = 8 << 10;
+
+/// The files that one thread reads sooner than others have started.
+const FEW: usize = 4;
 
 /// Tracking that could not begin is tried again after this long.
 const RETRY: Duration = Duration::from_secs(60);
@@ -81,7 +90,7 @@ pub enum Moment {
 /// Such a scan costs one `statx` a name, about 3 µs with all that follows, and reading every changed file to its end, at about
 /// 3 GB/s a core from the page cache.
 pub struct Scanner {
-    root: OwnedFd,
+    root: Arc<OwnedFd>,
     shown: PathBuf,
     form: Form,
     limits: Limits,
@@ -95,6 +104,10 @@ pub struct Scanner {
     tracking: Option<Tracking>,
     /// From when on tracking may begin; never on a file system without it.
     may_track: Option<Instant>,
+    /// Whether a log will [fork](Self::fork) it.
+    is_logged: bool,
+    /// Where a log's scanner puts the chunks that it reads.
+    records: Option<Arc<Mutex<Records>>>,
 }
 
 /// What a scan found, and what it cost.
@@ -131,7 +144,7 @@ impl Scanner {
         };
         let (system, device, fd) = open().map_err(LayerError::io("open", root))?;
         Ok(Self {
-            root: fd,
+            root: Arc::new(fd),
             shown: root.to_owned(),
             form,
             limits,
@@ -141,6 +154,8 @@ impl Scanner {
             checked: Tree::default(),
             tracking: None,
             may_track: [EXT4, XFS].contains(&system).then(Instant::now),
+            is_logged: false,
+            records: None,
         })
     }
 
@@ -156,9 +171,13 @@ impl Scanner {
     /// [`LayerError`] names the file that cannot be read or must not travel, and, when all should stand still, the one that
     /// changes.
     pub fn scan(&mut self, moment: Moment) -> Result<Scanned, LayerError> {
+        self.take_events(moment);
+        self.scan_taken(moment)
+    }
+
+    fn scan_taken(&mut self, moment: Moment) -> Result<Scanned, LayerError> {
         let (began, now) = (Instant::now(), clock_gettime(ClockId::RealtimeCoarse));
         let before = Duration::try_from(now).unwrap_or_default().saturating_sub(self.limits.quiet);
-        self.take_events(moment);
         let mut listing = self.list(moment, before)?;
         if moment == Moment::Running && self.begin_tracking(&listing) {
             listing = self.list(moment, before)?;
@@ -185,6 +204,12 @@ impl Scanner {
             self.compare(&tree)?;
         }
         Ok(Scanned { tree, files_read, bytes_read, names_read })
+    }
+
+    /// Tracks the tree however small it is, with its syncs. False for a tmpfs.
+    pub(crate) const fn prepare_log(&mut self) -> bool {
+        (self.limits.untracked, self.is_logged) = (0, true);
+        !self.is_tmpfs
     }
 
     /// Whether the kernel's events say what to read.
@@ -226,7 +251,7 @@ impl Scanner {
         let round = Round::new(self, moment, before);
         let (listing, has_untracked) = (round.list(suspects)?, round.has_untracked.load(Ordering::Relaxed));
         if let Some(tracking) = &mut self.tracking {
-            tracking.must_walk |= has_untracked;
+            tracking.has_mounts |= has_untracked;
         }
         Ok(listing)
     }
@@ -237,7 +262,12 @@ impl Scanner {
         let device = self.trackable_device(listing.found.len() as u64, bytes).filter(|_| self.tracking.is_none());
         let Some(device) = device else { return false };
         match Subscription::open(&self.root, device, self.form) {
-            Ok(events) => self.tracking = Some(Tracking::new(events, device)),
+            Ok(mut events) => {
+                if self.is_logged {
+                    events.prove_syncs(&self.root, device);
+                }
+                self.tracking = Some(Tracking::new(events, device));
+            }
             Err(error) => {
                 tracing::info!(path = %self.shown.display(), %error, "cannot track changes: each freeze scans all files");
                 self.may_track = Some(Instant::now() + RETRY);
@@ -281,6 +311,15 @@ struct Round<'a> {
 impl<'a> Round<'a> {
     const fn new(scanner: &'a Scanner, moment: Moment, before: Duration) -> Self {
         Self { scanner, moment, before, has_untracked: AtomicBool::new(false) }
+    }
+
+    /// As [`parallel`]. A log's scan has few items, and replies wait for it, so it starts no threads for them.
+    fn each<T: Sync, R: Send>(&self, items: &[T], work: impl Fn(&mut Vec<u8>, &T) -> R + Sync) -> Vec<R> {
+        if self.scanner.records.is_none() || items.len() > FEW {
+            return parallel(items, work);
+        }
+        let mut buffer = Vec::new();
+        items.iter().map(|item| work(&mut buffer, item)).collect()
     }
 
     fn is_quiet(&self, fingerprint: &Fingerprint) -> bool {

@@ -29,6 +29,9 @@ use crate::tree::CHUNK;
 /// The names, inodes and chunks that wait for one subscriber, in about 100 MiB. More count as lost.
 const BACKLOG_MAX: usize = 1 << 20;
 
+/// The weight of a period itself. A log ends one with each commit.
+const PERIOD_WEIGHT: usize = 4;
+
 /// The watcher reads events at most this often, so that the kernel merges those of a busy file.
 const BATCH: Duration = Duration::from_millis(20);
 
@@ -37,6 +40,9 @@ const IDLE: Timespec = Timespec { tv_sec: 1, tv_nsec: 0 };
 
 /// One write of Linux covers at most 2 GiB.
 const WRITE_MAX: u64 = 2 << 30;
+
+/// In place of an inode: a sync of all files.
+pub const WHOLE_SYSTEM: u64 = 0;
 
 static WATCHER: Mutex<Option<Watcher>> = Mutex::new(None);
 
@@ -84,6 +90,10 @@ pub struct Touched {
     pub names: HashSet<(u64, Box<[u8]>)>,
     /// Inodes whose content or attributes changed.
     pub inodes: HashMap<u64, Written>,
+    /// By device and inode, when the last sync was noticed.
+    pub synced: HashMap<(u64, u64), Instant>,
+    /// The inode and cell of the direct reads and writes that have ended.
+    pub landed: HashSet<(u64, u64)>,
     is_lost: bool,
     weight: usize,
 }
@@ -117,7 +127,12 @@ impl Written {
         !self.cells.is_empty()
     }
 
-    fn add_cell(&mut self, cell: u64, direct: Option<Instant>) {
+    /// Makes the direct writes ordinary ones, and returns their cells with their times.
+    pub fn take_direct(&mut self) -> impl Iterator<Item = (u64, Instant)> {
+        self.cells.iter_mut().filter_map(|(cell, direct)| Some((*cell, direct.take()?)))
+    }
+
+    pub fn add_cell(&mut self, cell: u64, direct: Option<Instant>) {
         let known = self.cells.entry(cell).or_default();
         *known = direct.max(*known);
     }
@@ -138,10 +153,17 @@ impl Touched {
     fn add_range(&mut self, inode: u64, bytes: Range<u64>, direct: Option<Instant>) {
         let written = self.add_inode(inode);
         let before = written.cells.len();
-        let end = bytes.end.min(bytes.start.saturating_add(WRITE_MAX));
-        (bytes.start / CHUNK..end.div_ceil(CHUNK)).for_each(|cell| written.add_cell(cell, direct));
+        cells(bytes).for_each(|cell| written.add_cell(cell, direct));
         let added = written.cells.len() - before;
         self.weight += added;
+    }
+
+    fn add_sync(&mut self, device: u64, inode: u64, now: Instant) {
+        self.weight += usize::from(self.synced.insert((device, inode), now).is_none());
+    }
+
+    fn add_landed(&mut self, inode: u64, bytes: Range<u64>) {
+        self.weight += cells(bytes).filter(|cell| self.landed.insert((inode, *cell))).count();
     }
 
     const fn is_full(&self) -> bool {
@@ -153,7 +175,12 @@ impl Touched {
     }
 }
 
-type Backlog = Mutex<Vec<Arc<Touched>>>;
+fn cells(bytes: Range<u64>) -> Range<u64> {
+    bytes.start / CHUNK..bytes.end.min(bytes.start.saturating_add(WRITE_MAX)).div_ceil(CHUNK)
+}
+
+/// The periods that a subscriber has not taken, and their weight.
+type Backlog = Mutex<(Vec<Arc<Touched>>, usize)>;
 
 struct Watcher {
     names: Names,
@@ -198,17 +225,30 @@ impl Watcher {
     fn publish(&mut self) {
         self.drain();
         self.check();
+        self.hand_out();
+    }
+
+    fn hand_out(&mut self) {
         let touched = Arc::new(mem::take(&mut self.current));
         if touched.weight == 0 && !touched.is_lost {
             return;
         }
         for backlog in self.backlogs.iter().filter_map(Weak::upgrade) {
-            let mut backlog = backlog.lock();
-            backlog.push(Arc::clone(&touched));
-            if touched.is_lost || backlog.iter().map(|it| it.weight).sum::<usize>() > BACKLOG_MAX {
-                *backlog = vec![Arc::new(Touched::lost())];
+            let (periods, weight) = &mut *backlog.lock();
+            periods.push(Arc::clone(&touched));
+            *weight += touched.weight + PERIOD_WEIGHT;
+            if touched.is_lost || *weight > BACKLOG_MAX {
+                (*periods, *weight) = (vec![Arc::new(Touched::lost())], 0);
             }
         }
+    }
+}
+
+/// Hands the changes up to now to all subscribers, without the check that interrupts each processor. The watcher makes that each second.
+pub fn publish() {
+    if let Some(watcher) = WATCHER.lock().as_mut() {
+        watcher.drain();
+        watcher.hand_out();
     }
 }
 
@@ -241,6 +281,9 @@ fn watch(events: &OwnedFd) {
 pub struct Subscription {
     backlog: Arc<Backlog>,
     pub coverage: Coverage,
+    /// Whether syncs are reported, and the ends of direct writes.
+    pub sees_syncs: bool,
+    pub sees_ends: bool,
 }
 
 impl Subscription {
@@ -252,7 +295,8 @@ impl Subscription {
     }
 
     fn prove(root: &OwnedFd, form: Form) -> io::Result<Self> {
-        let mut subscription = Self { backlog: Arc::default(), coverage: Coverage::Ranges };
+        let mut subscription =
+            Self { backlog: Arc::default(), coverage: Coverage::Ranges, sees_syncs: false, sees_ends: false };
         {
             let mut slot = WATCHER.lock();
             let watcher = match slot.take() {
@@ -271,10 +315,29 @@ impl Subscription {
         Ok(subscription)
     }
 
+    /// Proves that syncs are reported too. That writes to the disk, so only a log asks for it.
+    pub fn prove_syncs(&mut self, root: &OwnedFd, device: u64) {
+        let proof = proof::scratch_directory(root).and_then(|scratch| proof::prove_syncs(self, &scratch, device));
+        (self.sees_syncs, self.sees_ends) = proof.unwrap_or_default();
+    }
+
+    /// Another subscription, with the changes that this one has not taken.
+    pub fn fork(&self) -> Self {
+        let mut watcher = WATCHER.lock();
+        let backlog = Arc::new(Mutex::new(self.backlog.lock().clone()));
+        watcher.iter_mut().for_each(|watcher| watcher.backlogs.push(Arc::downgrade(&backlog)));
+        Self { backlog, ..*self }
+    }
+
     /// The changes since the last call; none if that is not known.
     pub fn take(&self) -> Option<Vec<Arc<Touched>>> {
         WATCHER.lock().as_mut()?.publish();
-        let taken = mem::take(&mut *self.backlog.lock());
+        self.take_published()
+    }
+
+    /// As [`Self::take`], up to the last [`publish`].
+    pub fn take_published(&self) -> Option<Vec<Arc<Touched>>> {
+        let (taken, _) = mem::take(&mut *self.backlog.lock());
         (missed_change().is_none() && !taken.iter().any(|touched| touched.is_lost)).then_some(taken)
     }
 }

@@ -5,6 +5,8 @@
 #![allow(unsafe_code)] // mappings and AIO
 
 mod common;
+#[path = "tracking/log.rs"]
+mod log;
 
 use std::collections::{BTreeMap, HashMap};
 use std::fs::{self, File};
@@ -346,7 +348,7 @@ fn successive_checkpoints_follow_names_that_come_and_go() {
     let (stored, mut saved) = (tempfile::tempdir().unwrap(), Vec::new());
     let mut store = Store::open(stored.path()).unwrap();
     store.receive(File::open(stream).unwrap(), io::sink(), |_, _| Ok(()), |_| ()).unwrap();
-    godwit_layer::saved_changes(&store, &id.unwrap(), Form::Plain, &mut saved).unwrap();
+    godwit_layer::saved_changes(&store, (&id.unwrap(), None), Form::Plain, &mut saved).unwrap();
     Receiver::open(target.path(), Form::Plain, limits()).unwrap().apply(&saved[..]).unwrap();
     assert_eq!(look(target.path()), look(&root));
 }

@@ -12,7 +12,7 @@
 //!   |<-------------------------------------- stored |
 //! ```
 //!
-//! A backup file is the sender's half of one such exchange.
+//! A backup file is the sender's half of one such exchange. A standby's store also has a log of what follows its checkpoint.
 //!
 //! Invariant: a store accepts a node only after its children, so every root that it has is complete.
 //! Invariant: input is bounded before it is parsed, and every blob that is read is checked against its id.
@@ -20,6 +20,7 @@
 mod files;
 mod format;
 mod head;
+mod log;
 mod sender;
 mod store;
 #[cfg(test)]
@@ -28,5 +29,6 @@ mod tests;
 pub use files::{read_directory, write_directory};
 pub use format::{Id, Node, corrupt};
 pub use head::Head;
+pub use log::{ENTRY_MAX, LogReader, LogWriter};
 pub use sender::Sender;
 pub use store::Store;

@@ -88,6 +88,13 @@ fn push_blob(
     })
 }
 
+/// Fails unless a file is within its own limit, and its disk has more than the reserve.
+pub fn check_room(file: &File, is_within_limit: bool) -> io::Result<()> {
+    let disk = rustix::fs::fstatvfs(file)?;
+    let has_room = is_within_limit && disk.f_bavail.saturating_mul(disk.f_frsize) >= RESERVE;
+    has_room.then_some(()).ok_or_else(|| io::Error::new(io::ErrorKind::StorageFull, "no room for the checkpoint"))
+}
+
 /// The blobs between two offsets of a pack.
 fn read_index(pack: &File, mut offset: u64, end: u64) -> io::Result<HashMap<Id, Place>> {
     let (mut read, mut index) = (BufReader::with_capacity(256 << 10, pack), HashMap::new());
@@ -225,10 +232,7 @@ impl Store {
     }
 
     fn append(&mut self, batch: &[u8]) -> io::Result<()> {
-        let disk = rustix::fs::fstatvfs(&self.pack)?;
-        if disk.f_bavail.saturating_mul(disk.f_frsize) < RESERVE || self.index.len() >= BLOBS_MAX {
-            return Err(io::Error::new(io::ErrorKind::StorageFull, "no room for the checkpoint"));
-        }
+        check_room(&self.pack, self.index.len() < BLOBS_MAX)?;
         let mut records = BufReader::new(zstd::Decoder::with_buffer(batch)?.take(BODY_MAX as u64));
         let (mut body, mut added, mut places) = (Vec::new(), Vec::new(), HashMap::new());
         let mut compressor = Compressor::new(LEVEL)?;
@@ -278,7 +282,7 @@ impl Store {
         }
         Header::synced(&head.place).write(&self.pack)?;
         (self.head, self.added) = (head, blake3::Hasher::new());
-        Ok(())
+        crate::log::end_unless_of(&self.directory, &root)
     }
 
     /// Drops the obsolete blobs if they are the larger part, and says whether it has.

@@ -86,6 +86,8 @@ pub enum Protocol {
     News,
     /// A short transfer that measures the link's rate.
     Probe,
+    /// The synced writes of one container, for its standby.
+    Writes,
 }
 
 /// The version of every protocol that all releases speak.
@@ -174,6 +176,7 @@ impl Protocol {
             Self::Volume => "volume",
             Self::News => "news",
             Self::Probe => "probe",
+            Self::Writes => "writes",
         }
     }
 
@@ -200,7 +203,7 @@ impl Protocol {
             Self::States | Self::Endings | Self::Proposal | Self::Keep | Self::Clock | Self::Twin => 4,
             Self::Join | Self::Summaries | Self::Probe => 2,
             // Each protected container holds one.
-            Self::Standby => 192,
+            Self::Standby | Self::Writes => 192,
             // A container takes two for memory, one for its log and one for each tree of files. A group has up to 64 members.
             Self::Pages => 384,
         }

@@ -290,6 +290,8 @@ impl MigrationOps for LazyRuntime {
 impl ProtectionOps for LazyRuntime {
     delegate! {
         fence(container: ContainerId, until: Deadline) -> ();
+        gate(container: ContainerId, request: Option<crate::traits::GateRequest>) -> bool;
+        while_paused(members: Vec<ContainerId>, work: crate::traits::PausedWork) -> ();
         unfence(container: ContainerId, present: bool) -> bool;
         suspend(container: ContainerId) -> ();
         save(container: ContainerId, saver: Saver, dir: PathBuf, with_memory: bool) -> Saved;

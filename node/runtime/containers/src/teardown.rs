@@ -24,11 +24,12 @@ pub async fn stop_containers(runtime: &LazyRuntime) -> Result<usize, Error> {
     stopped.into_iter().chain(cancelled).collect::<Result<(), Error>>().map(|()| count)
 }
 
-/// Removes the network and IPC namespaces of groups, the mounts of Pods, and the markers of LAN addresses.
+/// Removes the network and IPC namespaces of groups, the mounts of Pods, the counts of syncs, and the markers of LAN addresses.
 pub fn clear_namespaces(run: &std::path::Path) {
     godwit_dataplane::shared_namespace::SharedNamespace::all(run).for_each(|namespace| namespace.remove());
     super::containers::group::SharedIpc::all(run).for_each(|ipc| ipc.remove());
     super::engine::kubernetes::clear_mounts(run);
+    godwit_gate::Counts::clear(&run.join(godwit_gate::COUNTS));
     drop(godwit_os::disk::remove_tree(run.join(godwit_oci::lan::MARKERS)));
 }
 

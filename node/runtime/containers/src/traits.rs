@@ -318,12 +318,44 @@ impl MemberPaths {
     }
 }
 
+/// What a container's gate belongs to.
+#[derive(Clone, Debug)]
+pub struct GateRequest {
+    /// The gate of its group.
+    pub gate: godwit_gate::Key,
+    /// None if the kernel cannot count syncs.
+    pub counts: Option<Arc<godwit_gate::Counts>>,
+    /// Gets its network namespace after each start, and after each request.
+    pub networks: tokio::sync::mpsc::UnboundedSender<GatedNetwork>,
+}
+
+/// A container's network namespace, which has its gate.
+#[derive(Debug)]
+pub struct GatedNetwork {
+    pub member: ContainerId,
+    /// Leads to the namespace with that inode for as long as the process or mount lasts by which it was found.
+    pub path: PathBuf,
+    pub inode: u64,
+    /// None if the queue has a reader already.
+    pub queue: Option<godwit_gate::Queue>,
+}
+
+/// Runs on a thread of its own.
+pub type PausedWork = Box<dyn FnOnce() + Send>;
+
 /// Protects containers against the loss of a site, and backs them up.
 pub trait ProtectionOps: Send + Sync + Debug {
     /// Lets a container's packets pass only until a deadline, also in its later runs, and unpauses it. The container may be absent.
     fn fence(&self, container: ContainerId, until: Deadline) -> Answer<'_, ()>;
 
-    /// Removes a container's fence, unless the container exists and must not be `present`. Says whether the fence is gone.
+    /// Holds a fenced container's packets once it has synced a write, also in its later runs; or with no request ends that. The
+    /// container may be absent. Says whether the gate is known to notice all its syncs.
+    fn gate(&self, container: ContainerId, request: Option<GateRequest>) -> Answer<'_, bool>;
+
+    /// Pauses the members of a group that run, while some work is done.
+    fn while_paused(&self, members: Vec<ContainerId>, work: PausedWork) -> Answer<'_, ()>;
+
+    /// Removes a container's fence and gate, unless the container exists and must not be `present`. Says whether the fence is gone.
     fn unfence(&self, container: ContainerId, present: bool) -> Answer<'_, bool>;
 
     /// Pauses a running container whose fence has closed.

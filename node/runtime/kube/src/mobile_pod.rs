@@ -75,7 +75,7 @@ pub struct MobilePodSpec {
     pub mode: Option<String>,
     /// The vehicles that it follows, by name or id.
     pub clients: Vec<String>,
-    /// `wait`, `restart` or `resume`.
+    /// `wait`, `restart`, `resume` or `rewind`.
     pub on_site_loss: Option<String>,
     /// The time between two checkpoints.
     pub checkpoint_every_seconds: Option<u64>,

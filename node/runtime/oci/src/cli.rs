@@ -78,7 +78,7 @@ pub fn main() -> ExitCode {
 /// Runs the hook of this name, if there is one. Returns its purpose with its outcome.
 fn run_hook(name: &OsStr, marker: &Path) -> Option<(&'static str, std::io::Result<()>)> {
     match name.to_str()? {
-        fence::HOOK => Some(("fence", fence::apply(marker))),
+        fence::HOOK => Some(("fence", fence::enclose(marker))),
         endpoint::HOOK => Some(("connect", endpoint::apply(marker))),
         _ => None,
     }

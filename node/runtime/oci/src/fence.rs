@@ -113,6 +113,18 @@ pub fn apply(marker: &Path) -> io::Result<()> {
     }
 }
 
+/// The path of the marker of a container's gate, by that of its fence.
+#[must_use]
+pub fn gate_marker(marker: &Path) -> PathBuf {
+    marker.with_extension("gate")
+}
+
+/// The hook: applies a container's fence, and its gate if it has one.
+pub(crate) fn enclose(marker: &Path) -> io::Result<()> {
+    godwit_gate::Marker::read(&gate_marker(marker))?.map_or(Ok(()), |gate| gate.install())?;
+    apply(marker)
+}
+
 /// Has this host's kernel answer ARP for a LAN address only until a deadline, or without one removes that limit.
 ///
 /// # Errors

@@ -82,6 +82,8 @@ pub struct SiteContext {
     pub sleep_troubles: Mutex<BTreeMap<ContainerId, (String, Option<String>)>>,
     /// The work that keeps each container awake beyond its `--sleep-after`.
     pub awake_because: Mutex<BTreeMap<ContainerId, String>>,
+    /// For each local group, the mean time for which its latest replies have waited for a synced write to reach the standby.
+    pub commit_waits: Mutex<BTreeMap<ContainerId, std::time::Duration>>,
     /// The stand-ins that run with too much access or with old values, by uid and reason. Only the cluster's keeper knows them.
     pub outdated_pods: Mutex<BTreeMap<(String, &'static str), godwit_api::view::Problem>>,
     pub waiting_revisions: super::waiting_revisions::WaitingRevisions,

@@ -77,7 +77,13 @@ pub struct Metrics {
     /// Local containers that are to be protected, and whose standby has no copy.
     pub containers_unprotected: Gauge,
     /// The age of the standby's copy of each local container.
-    pub copy_age_ms: Family<CopyLabels, Gauge>,
+    copy_age_ms: Family<CopyLabels, Gauge>,
+    /// For each of them that keeps its writes, whether the standby has them all, and how long its commits wait.
+    standby_in_step: Family<CopyLabels, Gauge>,
+    commit_wait_us: Family<CopyLabels, Gauge>,
+    /// The bytes of synced writes that were sent to standbys, and the pauses of containers for them.
+    pub logged_bytes: Counter,
+    pub log_pauses: Counter,
     /// Copies that this site has as a standby.
     pub standby_copies: Gauge,
     /// Checkpoints for standbys, by outcome.
@@ -289,6 +295,16 @@ impl Metrics {
                 "Time that containers were frozen for checkpoints, in milliseconds",
                 &self.checkpoint_frozen_ms,
             ),
+            (
+                "logged_bytes",
+                "Bytes of synced writes that this site has sent to standbys between checkpoints",
+                &self.logged_bytes,
+            ),
+            (
+                "log_pauses",
+                "Pauses of containers that sync too often for their writes to be read while they run",
+                &self.log_pauses,
+            ),
             ("takeovers", "Containers of the mesh that were taken from a lost site", &self.takeovers),
             (
                 "memory_losses",
@@ -298,8 +314,25 @@ impl Metrics {
         ] {
             registry.register(name, help, counter.clone());
         }
-        let help = "Age of the standby's copy of each of this site's containers in milliseconds, by their ids";
-        registry.register("copy_age_ms", help, self.copy_age_ms.clone());
+        for (name, help, family) in [
+            (
+                "copy_age_ms",
+                "Age of the standby's copy of each of this site's containers in milliseconds, by their ids",
+                &self.copy_age_ms,
+            ),
+            (
+                "standby_in_step",
+                "1 if a container's standby has every acknowledged write, and 0 if its copy is stale",
+                &self.standby_in_step,
+            ),
+            (
+                "commit_wait_us",
+                "Mean wait of a container's latest commits for its standby, in microseconds",
+                &self.commit_wait_us,
+            ),
+        ] {
+            registry.register(name, help, family.clone());
+        }
         registry.register(
             "checkpoints",
             "Checkpoints for standbys, by kind: stored or failed",
@@ -307,10 +340,20 @@ impl Metrics {
         );
     }
 
-    /// Sets the age of a container's copy.
-    pub fn set_copy_age(&self, container: ContainerId, standby: SiteId, age: Millis) {
+    /// Forgets the gauges of all containers' copies.
+    pub fn clear_copies(&self) {
+        [&self.copy_age_ms, &self.standby_in_step, &self.commit_wait_us].into_iter().for_each(Family::clear);
+    }
+
+    /// Sets those gauges of a container's copy that have a value: its age, whether it is in step, and the wait of commits.
+    pub fn set_copy(&self, container: ContainerId, standby: SiteId, values: [Option<u64>; 3]) {
         let labels = CopyLabels { container: container.to_string(), standby: standby.to_string() };
-        self.copy_age_ms.get_or_create(&labels).set(i64::try_from(age.0).unwrap_or(i64::MAX));
+        for (family, value) in [&self.copy_age_ms, &self.standby_in_step, &self.commit_wait_us].into_iter().zip(values)
+        {
+            if let Some(value) = value {
+                family.get_or_create(&labels).set(i64::try_from(value).unwrap_or(i64::MAX));
+            }
+        }
     }
 
     /// Counts a checkpoint for a standby.
@@ -412,6 +455,10 @@ impl Metrics {
             containers_protected: _,
             containers_unprotected: _,
             copy_age_ms: _,
+            standby_in_step: _,
+            commit_wait_us: _,
+            logged_bytes: _,
+            log_pauses: _,
             standby_copies: _,
             checkpoints,
             checkpoint_bytes: _,
@@ -433,7 +480,7 @@ impl Metrics {
             standstill_ms,
         } = self;
         self.measured(&Load::default());
-        self.set_copy_age(ContainerId([0; 16]), SiteId([0; 32]), Millis(0));
+        self.set_copy(ContainerId([0; 16]), SiteId([0; 32]), [Some(0); 3]);
         for family in [misbehaviour, refused, access_refused, offers, checkpoints] {
             family.get_or_create(&Kind { kind: "sample" }).inc();
         }

@@ -1,6 +1,7 @@
 //! `godwit abandon`: gives up a lost site's containers, or starts them anew at their homes, with the validators' approval.
 
 use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
 
 use clap::Args;
 use godwit_api::resolve::{Candidate, one};
@@ -13,6 +14,9 @@ use godwit_protocol::record::amendment::MeshChange;
 use crate::cli::amendments;
 use crate::cli::proposals::Delivery;
 
+/// How long the command waits for the takeovers from stale copies.
+const TAKEOVER: Duration = Duration::from_secs(30);
+
 /// Arguments of `godwit abandon`.
 #[derive(Args, Debug)]
 #[command(after_help = "\
@@ -22,7 +26,8 @@ Examples:
 
 Nothing proves that the containers have ended at that site, so a second copy is possible until it returns and ends its own.
 A site that is only switched off starts its copies when it boots without an uplink. Their memory and files are lost.
-Their named volumes stay listed as lost, until a backup is restored or `godwit volume give-up` frees their names.")]
+Their named volumes stay listed as lost, until a backup is restored or `godwit volume give-up` frees their names.
+A protected container whose standby has a stale copy is taken over from that copy instead.")]
 pub struct AbandonArgs {
     /// The lost site: name, id or unique id prefix
     pub site: String,
@@ -47,6 +52,10 @@ pub async fn abandon(api: &ApiClient, args: AbandonArgs, out: Out) -> Result<(),
     let named: Vec<_> = named.into_iter().map(|(id, name)| Candidate { id, name }).collect();
     let site = one("site", &args.site, &named).map_err(ApiError::Refused)?;
     containers.retain(|one| one.owner == site);
+    let is_stale = |one: &mut ContainerView| {
+        one.protection.as_ref().is_some_and(|its| its.in_step == Some(false) && its.copy.is_some())
+    };
+    let stale = Vec::from_iter(containers.extract_if(.., is_stale));
     if args.restart && containers.iter().any(|one| one.confinement.is_some()) {
         out.remark("a container whose constraints exclude its home stays; `godwit update` changes them");
     }
@@ -63,7 +72,7 @@ pub async fn abandon(api: &ApiClient, args: AbandonArgs, out: Out) -> Result<(),
             args.site
         ));
     }
-    if taken.is_empty() {
+    if taken.is_empty() && stale.is_empty() {
         return Err(CliError::Verdict(format!("{} has no container that this would take", args.site)));
     }
     if let Some(one) = taken.iter().find(|one| !args.force && one.protection.as_ref().is_some_and(|its| its.protected))
@@ -73,7 +82,14 @@ pub async fn abandon(api: &ApiClient, args: AbandonArgs, out: Out) -> Result<(),
             one.name
         )));
     }
-    out.remark(&format!("{}: {}", if args.restart { "starting anew" } else { "giving up" }, names(&taken)));
+    let what = if args.restart { "starting anew" } else { "giving up" };
+    for (what, all) in
+        [(what, taken.clone()), ("taking over from a stale copy, without the writes since", stale.iter().collect())]
+    {
+        if !all.is_empty() {
+            out.remark(&format!("{what}: {}", names(&all)));
+        }
+    }
     let offered: Vec<_> = taken.iter().copied().filter(|one| one.offer.is_some()).collect();
     if !offered.is_empty() {
         out.remark(&format!(
@@ -91,7 +107,15 @@ pub async fn abandon(api: &ApiClient, args: AbandonArgs, out: Out) -> Result<(),
     if args.delivery.print || args.delivery.no_wait {
         return Ok(());
     }
-    let after: Vec<ContainerView> = api.retrying().get(&["v1", "containers"], &[]).await?;
+    let (is_stale, until) =
+        (|one: &ContainerView| stale.iter().any(|its| its.container == one.container), Instant::now() + TAKEOVER);
+    let after = loop {
+        let after: Vec<ContainerView> = api.retrying().get(&["v1", "containers"], &[]).await?;
+        if Instant::now() >= until || !after.iter().any(|one| one.owner == site && is_stale(one)) {
+            break after;
+        }
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    };
     match &after.iter().filter(|one| one.owner == site).collect::<Vec<_>>()[..] {
         [] => Ok(()),
         left => Err(CliError::Verdict(format!("these still belong to {}: {}", args.site, names(left)))),

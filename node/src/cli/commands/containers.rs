@@ -222,11 +222,15 @@ fn last_backup(status: &BackupStatus, now: Time) -> String {
     if status.problem.is_some() { format!("failing ({age})") } else { age }
 }
 
-/// The site that has the copy, with the copy's age; or else the standby.
+/// The site that has the copy, with the copy's age or the wait of commits; or else the standby.
 fn standby(protection: &ProtectionView) -> String {
     let name = protection.copy_site_name.as_ref().or(protection.standby_name.as_ref());
     match (name, protection.copy_age_ms.filter(|_| protection.protected)) {
-        (Some(name), Some(age)) => format!("{name} ({} old)", span(age)),
+        (Some(name), Some(age)) => match (protection.in_step, protection.commit_wait_us) {
+            (_, Some(wait)) => format!("{name} (in step, commits wait {}.{} ms)", wait / 1000, wait / 100 % 10),
+            (Some(true), None) => format!("{name} (in step, {} old)", span(age)),
+            _ => format!("{name} ({} old)", span(age)),
+        },
         (Some(name), None) => format!("{name} (not protected)"),
         (None, _) => "not protected".to_owned(),
     }

@@ -14,17 +14,23 @@ pub enum OnSiteLoss {
     /// It waits for its site to return
     #[default]
     Wait,
-    /// A standby site starts it from its image, with its files as last copied
+    /// A standby site starts it from its image, with its files and every acknowledged write
     Restart,
-    /// A standby site resumes it from its last checkpoint, with its memory
+    /// The same, but it resumes with its memory if it has synced nothing since its last checkpoint
     Resume,
+    /// A standby site resumes it from its last checkpoint. No reply waits, and later writes are lost
+    Rewind,
 }
 
 impl OnSiteLoss {
     /// The setting of a container with this protection.
     #[must_use]
     pub fn of(protection: Option<Protection>) -> Self {
-        protection.map_or(Self::Wait, |its| if its.recovery == Recovery::Resume { Self::Resume } else { Self::Restart })
+        protection.map_or(Self::Wait, |its| match its.recovery {
+            Recovery::Restart => Self::Restart,
+            Recovery::Resume => Self::Resume,
+            Recovery::Rewind => Self::Rewind,
+        })
     }
 
     /// Whether it is the default.
@@ -46,6 +52,7 @@ impl OnSiteLoss {
             }
             Self::Restart => Recovery::Restart,
             Self::Resume => Recovery::Resume,
+            Self::Rewind => Recovery::Rewind,
         };
         Ok(Some(Protection { recovery, every: every.unwrap_or(INTERVALS[1]) }))
     }
@@ -54,7 +61,7 @@ impl OnSiteLoss {
 /// The state of a container's protection.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ProtectionView {
-    /// `restart` or `resume`.
+    /// `restart`, `resume` or `rewind`.
     pub on_site_loss: OnSiteLoss,
     /// The time between two checkpoints.
     #[schema(value_type = u64)]
@@ -78,6 +85,12 @@ pub struct ProtectionView {
     /// The age of that copy.
     #[schema(value_type = Option<u64>)]
     pub copy_age_ms: Option<Millis>,
+    /// Whether that copy has every write that the container has synced and acknowledged; null with `rewind`.
+    #[serde(default)]
+    pub in_step: Option<bool>,
+    /// The mean wait of its latest commits for the standby, in microseconds. Only its own site knows that.
+    #[serde(default)]
+    pub commit_wait_us: Option<u64>,
     /// Why the container is not protected, or not as it should be.
     pub problem: Option<String>,
 }

@@ -14,7 +14,8 @@ import { SiteLink } from "./values";
 const ACTIONS: Record<Schemas["OnSiteLoss"], string> = {
   wait: "Wait for the site",
   restart: "Restart at a standby, with its files",
-  resume: "Resume at a standby, with its memory",
+  resume: "Resume at a standby, with its memory unless it has synced since",
+  rewind: "Resume at a standby from its last checkpoint, and lose later writes",
 };
 
 export function ProtectionInputs({ initial }: { initial?: Schemas["ProtectionView"] | null }) {
@@ -48,6 +49,11 @@ export const protectionOf = (fields: Fields) => ({
   on_site_loss: fields.text("on_site_loss") as Schemas["OnSiteLoss"],
   checkpoint_every_ms: fields.number("checkpoint_every", 1000) ?? undefined,
 });
+
+function writesOf({ in_step: inStep }: Schemas["ProtectionView"]) {
+  if (inStep === true) return "The standby is in step, and has them all";
+  return inStep === false ? "The standby is not in step" : "Those since the last checkpoint are not kept";
+}
 
 export function Protection({ view, mayChange }: { view: Schemas["ContainerView"]; mayChange: boolean }) {
   const { container, name, protection, takeover, memory_loss: loss } = view;
@@ -89,6 +95,8 @@ export function Protection({ view, mayChange }: { view: Schemas["ContainerView"]
             "Checkpoint every": protection && duration(protection.checkpoint_every_ms),
             Standby: protection?.standby && <SiteLink id={protection.standby} name={protection.standby_name} />,
             "Age of its copy": protection?.copy && `${duration(protection.copy_age_ms)} (${protection.copy})`,
+            "Acknowledged writes": protection && writesOf(protection),
+            "Commits wait": protection?.commit_wait_us && `${(protection.commit_wait_us / 1000).toFixed(1)} ms`,
             "Taken over from": takeover && <Link href={`/ledger?container=${container}`}>{takeover.from_name}</Link>,
             "State as of": takeover?.copy_taken_ms && time(takeover.copy_taken_ms),
           }}

@@ -190,7 +190,8 @@ impl Service {
                 own.fail("mode", "a stateless service is restarted, and has no mode");
             }
         }
-        let action = |text: &str| ValueEnum::from_str(text, false).map_err(|_| "expected wait, restart or resume");
+        let action =
+            |text: &str| ValueEnum::from_str(text, false).map_err(|_| "expected wait, restart, resume or rewind");
         let on_site_loss: Option<OnSiteLoss> = own.parse("on_site_loss", action);
         deploy.on_site_loss = on_site_loss.unwrap_or_default();
         deploy.checkpoint_every_ms = own.parse("checkpoint_every", input::duration);

@@ -14,7 +14,6 @@ use super::tracking::Outcome;
 use super::{LARGE, Moment, Round};
 use crate::LayerError;
 use crate::files::{self, Node};
-use crate::parallel::parallel;
 use crate::tree::{Attributes, CELL, Content, Entry, Kind, UNKNOWN};
 
 /// Chunks that one thread reads at a time: large files are shared out in pieces of 4 MiB.
@@ -61,11 +60,11 @@ impl Round<'_> {
             found.iter().filter(|one| matches!(one.what, What::Unread) && seen.insert(one.id)).collect();
         if self.moment == Moment::Running {
             // All of them first, so that the disk has a queue to work on.
-            parallel(&unread, |_, one| {
+            self.each(&unread, |_, one| {
                 files::open_regular(&self.scanner.root, &one.path).map(|file| files::start_write_back(&file)).ok()
             });
         }
-        let prepared = parallel(&unread, |_, one| self.prepare(one));
+        let prepared = self.each(&unread, |_, one| self.prepare(one));
         let mut prepared = prepared.into_iter().collect::<Result<Vec<_>, _>>()?;
         let slices: Vec<(usize, Range<usize>)> = prepared
             .iter()
@@ -75,7 +74,7 @@ impl Round<'_> {
                 (0..cells.max(1)).step_by(SLICE).map(move |from| (at, from..cells.min(from + SLICE)))
             })
             .collect();
-        let hashed = parallel(&slices, |buffer, (at, range)| {
+        let hashed = self.each(&slices, |buffer, (at, range)| {
             self.hash(prepared[*at].as_ref().expect("only what was prepared is sliced"), range.clone(), buffer)
         });
         for ((at, range), hashed) in slices.into_iter().zip(hashed) {
@@ -160,8 +159,14 @@ impl Round<'_> {
         let keeps = self.moment == Moment::Stopped && !file.is_whole();
         let read = if keeps { files::read_cell } else { files::read_cell_uncached };
         for &(_, cell) in &file.unread[range] {
-            let bytes = read(&opened, &file.content, cell, buffer);
-            hashes.push(files::hash(bytes.map_err(|error| self.io("read", path)(error))?));
+            let bytes = read(&opened, &file.content, cell, buffer).map_err(|error| self.io("read", path)(error))?;
+            let hash = files::hash(bytes);
+            if let Some(records) = &self.scanner.records {
+                let known =
+                    self.scanner.index.inodes.get(&file.found.id).and_then(|it| it.reading.entry.kind.content());
+                records.lock().add_chunk(known.and_then(|old| old.hash(cell)), hash, bytes);
+            }
+            hashes.push(hash);
         }
         let is_steady = Fingerprint::of(&files::stat_fd(&opened).map_err(self.io("read", path))?) == file.fingerprint;
         if !is_steady && self.moment == Moment::Stopped {

@@ -51,6 +51,7 @@ impl Fingerprint {
 }
 
 /// An inode as it was read.
+#[derive(Clone)]
 pub struct Reading {
     pub fingerprint: Fingerprint,
     /// Whether an equal fingerprint shows later that it is unchanged.
@@ -61,6 +62,7 @@ pub struct Reading {
     pub layout: Option<Layout>,
 }
 
+#[derive(Clone)]
 pub struct Inode {
     /// In order. The tree has the first as the inode itself, and the others as links.
     pub names: Vec<LayerPath>,
@@ -88,7 +90,7 @@ pub enum What {
     Whiteout,
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Index {
     pub names: BTreeMap<LayerPath, Id>,
     pub inodes: HashMap<Id, Inode>,

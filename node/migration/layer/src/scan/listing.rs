@@ -13,7 +13,6 @@ use rustix::io::Errno;
 use super::index::{Fingerprint, Found, Id, Reading, What};
 use super::{Moment, Round};
 use crate::files::{self, Node, is};
-use crate::parallel::parallel;
 use crate::path::LayerPath;
 use crate::tree::{Attributes, Device, Entry, Kind};
 use crate::{Form, LayerError, is_overlays};
@@ -51,7 +50,7 @@ impl Round<'_> {
         while !dirs.is_empty() {
             // However many names there are, no more than the limit are held.
             let room = AtomicUsize::new(self.scanner.limits.entries.saturating_sub(found.len()));
-            let lists = parallel(&dirs, |buffer, dir| self.list_directory(dir, buffer, &room));
+            let lists = self.each(&dirs, |buffer, dir| self.list_directory(dir, buffer, &room));
             dirs.clear();
             for list in lists {
                 let list = list?;

@@ -28,9 +28,30 @@ pub fn scratch_directory(root: &OwnedFd) -> io::Result<OwnedFd> {
     if rustix::fs::fstat(&parent)?.st_dev == rustix::fs::fstat(root)?.st_dev { Ok(parent) } else { root.try_clone() }
 }
 
-pub fn prove_writes(events: &Subscription, directory: &OwnedFd) -> io::Result<()> {
+fn scratch_file(directory: &OwnedFd) -> io::Result<File> {
     let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
-    let file = File::from(openat(directory, ".", flags, Mode::RUSR | Mode::WUSR)?);
+    Ok(openat(directory, ".", flags, Mode::RUSR | Mode::WUSR)?.into())
+}
+
+/// Writes a cell and a part of the next.
+fn write_directly(file: &File, cell: u64) -> io::Result<()> {
+    fcntl_setfl(file, OFlags::DIRECT)?;
+    let buffer = vec![3; CELL + 2 * ALIGNMENT];
+    file.write_all_at(&buffer[buffer.as_ptr().align_offset(ALIGNMENT)..][..CELL + ALIGNMENT], cell * CHUNK)
+}
+
+/// Whether a sync is reported, and whether the end of a direct write is.
+pub fn prove_syncs(events: &Subscription, directory: &OwnedFd, device: u64) -> io::Result<(bool, bool)> {
+    let file = scratch_file(directory)?;
+    let inode = file.metadata()?.ino();
+    write_directly(&file, 1).and_then(|()| file.sync_data())?;
+    let taken = events.take().unwrap_or_default();
+    let has_landed = |cell| taken.iter().any(|touched| touched.landed.contains(&(inode, cell)));
+    Ok((taken.iter().any(|touched| touched.synced.contains_key(&(device, inode))), has_landed(1) && has_landed(2)))
+}
+
+pub fn prove_writes(events: &Subscription, directory: &OwnedFd) -> io::Result<()> {
+    let file = scratch_file(directory)?;
     let inode = file.metadata()?.ino();
     let expect = |what, cells: &[u64], change: &dyn Fn() -> io::Result<()>| {
         files::write_back(&file)?;
@@ -47,11 +68,8 @@ pub fn prove_writes(events: &Subscription, directory: &OwnedFd) -> io::Result<()
         // SAFETY: the byte is mapped, and the file has a block for it.
         expect(what, &[cell], &|| Ok(()).map(|()| unsafe { mapping.start().write_volatile(2) }))?;
     }
-    fcntl_setfl(&file, OFlags::DIRECT)?;
-    let buffer = vec![3; CELL + 2 * ALIGNMENT];
-    let aligned = &buffer[buffer.as_ptr().align_offset(ALIGNMENT)..][..CELL + ALIGNMENT];
     for first in [0, 2 * cell] {
-        expect("a direct write", &[first, first + 1], &|| file.write_all_at(aligned, first * CHUNK))?;
+        expect("a direct write", &[first, first + 1], &|| write_directly(&file, first))?;
     }
     expect("an inserted range", &[3 * cell], &|| Ok(fallocate(&file, FallocateFlags::INSERT_RANGE, 0, CHUNK)?))
 }

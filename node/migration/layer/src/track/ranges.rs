@@ -15,7 +15,7 @@ use rustix::mm::ProtFlags;
 use rustix::mount::{FsMountFlags, FsOpenFlags, MountAttrFlags, fsconfig_create, fsmount, fsopen};
 use rustix::param::page_size;
 
-use super::Touched;
+use super::{Touched, WHOLE_SYSTEM};
 use crate::files::by_proc;
 use crate::mapping::Mapping;
 
@@ -25,6 +25,9 @@ const RING_MIN: usize = 512 << 10;
 
 /// A ring with less room than this may have dropped an event.
 const EVENT_MAX: u64 = 1024;
+
+/// The kernel's own device numbers have the minor number in these lowest bits.
+const MINOR_BITS: u32 = 20;
 
 const ONLINE: &str = "/sys/devices/system/cpu/online";
 
@@ -36,11 +39,15 @@ enum Meaning {
     Direct,
     /// Any part of the file may have changed.
     Whole,
+    /// A direct read or write has ended, at the position that the event has.
+    Landed,
+    /// A file or, without an inode, a file system is being synced.
+    Sync,
 }
 
 struct Tracepoint {
     name: &'static str,
-    /// The inode, and for a range its start and length.
+    /// The inode, and for a range its start and length. For a sync the device and the inode.
     fields: &'static [&'static str],
     filter: Option<&'static CStr>,
     meaning: Meaning,
@@ -48,7 +55,7 @@ struct Tracepoint {
     is_optional: bool,
 }
 
-const TRACEPOINTS: [Tracepoint; 6] = [
+const TRACEPOINTS: [Tracepoint; 12] = [
     Tracepoint {
         name: "writeback/writeback_dirty_folio",
         fields: &["ino", "index"],
@@ -73,15 +80,24 @@ const TRACEPOINTS: [Tracepoint; 6] = [
         is_optional: true,
     },
     // A clone can give a file the blocks that it had before, with other content.
-    Tracepoint::of_whole_file("xfs/xfs_reflink_remap_range", &["dest_ino"]),
+    Tracepoint::optional(Meaning::Whole, "xfs/xfs_reflink_remap_range", &["dest_ino"]),
     // Inserting a range and collapsing it restores the layout, while the writes between them were reported at other offsets.
-    Tracepoint::of_whole_file("ext4/ext4_insert_range", &["ino"]),
-    Tracepoint::of_whole_file("xfs/xfs_insert_file_space", &["ino"]),
+    Tracepoint::optional(Meaning::Whole, "ext4/ext4_insert_range", &["ino"]),
+    Tracepoint::optional(Meaning::Whole, "xfs/xfs_insert_file_space", &["ino"]),
+    Tracepoint {
+        filter: Some(c"ret > 0"),
+        ..Tracepoint::optional(Meaning::Landed, "iomap/iomap_dio_complete", &["ino", "pos", "ret"])
+    },
+    Tracepoint::optional(Meaning::Sync, "ext4/ext4_sync_file_enter", &["dev", "ino"]),
+    Tracepoint::optional(Meaning::Sync, "ext4/ext4_sync_fs", &["dev"]),
+    Tracepoint::optional(Meaning::Sync, "xfs/xfs_file_fsync", &["dev", "ino"]),
+    Tracepoint::optional(Meaning::Sync, "xfs/xfs_dir_fsync", &["dev", "ino"]),
+    Tracepoint::optional(Meaning::Sync, "xfs/xfs_fs_sync_fs", &["dev"]),
 ];
 
 impl Tracepoint {
-    const fn of_whole_file(name: &'static str, fields: &'static [&'static str]) -> Self {
-        Self { name, fields, filter: None, meaning: Meaning::Whole, is_optional: true }
+    const fn optional(meaning: Meaning, name: &'static str, fields: &'static [&'static str]) -> Self {
+        Self { name, fields, filter: None, meaning, is_optional: true }
     }
 }
 
@@ -89,7 +105,7 @@ impl Tracepoint {
 struct Layout {
     tracepoint: &'static Tracepoint,
     id: u64,
-    /// The offset of each field. All have 64 bits.
+    /// The offset of each field. All have 64 bits, but for a device's 32.
     offsets: Vec<usize>,
 }
 
@@ -146,6 +162,12 @@ impl Ranges {
                     touched.add_range(field(0)?, field(1)?..field(1)?.saturating_add(field(2)?), Some(now))
                 }
                 Meaning::Whole => touched.add_inode(field(0)?).is_whole = true,
+                Meaning::Landed => touched.add_landed(field(0)?, field(1)?.saturating_sub(field(2)?)..field(1)?),
+                Meaning::Sync => {
+                    let device = u64::from(u32::from_ne_bytes(*sample.get(layout.offsets[0]..)?.first_chunk()?));
+                    let inode = if layout.offsets.len() > 1 { field(1)? } else { WHOLE_SYSTEM };
+                    touched.add_sync(device >> MINOR_BITS << 32 | device & ((1 << MINOR_BITS) - 1), inode, now);
+                }
             }
             Some(())
         };
@@ -194,7 +216,7 @@ impl Layout {
         let offset = |name: &&str| {
             let (_, rest) = format.split_once(&format!(" {name};\toffset:"))?;
             let (offset, rest) = rest.split_once(';')?;
-            offset.parse().ok().filter(|_| rest.starts_with("\tsize:8;"))
+            offset.parse().ok().filter(|_| rest.starts_with(if *name == "dev" { "\tsize:4;" } else { "\tsize:8;" }))
         };
         let id = format.lines().find_map(|line| line.strip_prefix("ID: "))?.parse().ok()?;
         Some(Self { tracepoint, id, offsets: tracepoint.fields.iter().map(offset).collect::<Option<_>>()? })

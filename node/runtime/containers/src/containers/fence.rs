@@ -18,18 +18,31 @@ use godwit_oci::member::{MemberStart, STARTS};
 use godwit_os::namespace::in_namespace;
 use godwit_protocol::ContainerId;
 use parking_lot::Mutex;
+use tokio::sync::mpsc;
 
 use super::Containers;
+use super::group::all;
 use super::needs::NeedsBook;
 use crate::blocking::on_thread;
 use crate::disk::{read_json, write_json};
 use crate::engine::{Container, Engine};
 use crate::migration::process::Init;
+use crate::traits::GatedNetwork;
 use crate::{ErrorKind, State};
 
 const PAUSED: &str = "paused";
 const HELD: &str = "held";
 const FULL: &str = "full";
+
+/// What is applied in a network namespace.
+#[derive(Clone, Copy)]
+pub(super) enum Rules {
+    /// By its marker, which may be absent.
+    Fence,
+    /// If it has a marker.
+    Gate,
+    NoGate,
+}
 
 /// The fences of one site. Clones share them.
 #[derive(Clone)]
@@ -37,17 +50,32 @@ pub(super) struct Fences {
     directory: PathBuf,
     /// A process in each fenced container, so that a renewal does not depend on the engine. Locked while rules are applied.
     processes: Arc<Mutex<HashMap<ContainerId, Init>>>,
+    /// Where the network namespaces of each container with a [gate](super::gate) go.
+    pub networks: Arc<Mutex<HashMap<ContainerId, mpsc::UnboundedSender<GatedNetwork>>>>,
     /// Held to pause or unpause a container, and during a checkpoint's freeze: CRIU cannot dump a paused one.
     pub pausing: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Fences {
     pub fn new(run: &Path) -> Self {
-        Self { directory: run.join(MARKERS), processes: Arc::default(), pausing: Arc::default() }
+        Self {
+            directory: run.join(MARKERS),
+            processes: Arc::default(),
+            networks: Arc::default(),
+            pausing: Arc::default(),
+        }
     }
 
     fn marker(&self, container: ContainerId) -> PathBuf {
         self.directory.join(container.to_string())
+    }
+
+    pub fn gate_marker(&self, container: ContainerId) -> PathBuf {
+        fence::gate_marker(&self.marker(container))
+    }
+
+    pub fn create_directory(&self) -> Result<(), ErrorKind> {
+        fs::create_dir_all(&self.directory).map_err(ErrorKind::io("create", &self.directory))
     }
 
     fn paused(&self, container: ContainerId) -> PathBuf {
@@ -101,37 +129,68 @@ impl Fences {
         Ok(())
     }
 
-    /// Applies the marker in the namespace of a process, or else of the one that is known. False if there is no such process.
-    async fn apply(&self, container: ContainerId, process: Option<u32>) -> Result<bool, ErrorKind> {
-        let (marker, processes) = (self.marker(container), Arc::clone(&self.processes));
+    /// Applies rules in the network namespace of a thread, which `path` names too. Blocks.
+    fn apply_in(&self, container: ContainerId, rules: Rules, thread: u32, path: PathBuf) -> Result<(), ErrorKind> {
+        let (marker, networks) = (self.marker(container), self.networks.lock().get(&container).cloned());
+        let applied = in_namespace(thread, "net", move || match rules {
+            Rules::Fence => fence::apply(&marker),
+            Rules::Gate => super::gate::apply(&fence::gate_marker(&marker), container, path, networks),
+            Rules::NoGate => godwit_gate::remove(),
+        });
+        let what = if matches!(rules, Rules::Fence) { "fence the container" } else { "change the container's gate" };
+        applied.map_err(|error| ErrorKind::Network(format!("{what}: {error}")))
+    }
+
+    /// Applies rules in the namespace of a process, or else of the one that is known. False if there is no such process.
+    async fn apply(&self, container: ContainerId, rules: Rules, process: Option<u32>) -> Result<bool, ErrorKind> {
+        let this = self.clone();
         on_thread(move || {
-            let mut processes = processes.lock();
+            let mut processes = this.processes.lock();
             let known = processes.remove(&container).filter(|known| Init::of(known.pid).is_ok_and(|now| now == *known));
             let Some(init) = process.map_or(known, |pid| Init::of(pid).ok()) else { return Ok(false) };
-            let is_fenced = marker.exists();
-            match in_namespace(init.pid, "net", move || fence::apply(&marker)) {
+            let (is_fenced, path) =
+                (this.marker(container).exists(), PathBuf::from(format!("/proc/{}/ns/net", init.pid)));
+            match this.apply_in(container, rules, init.pid, path.clone()) {
                 Ok(()) => {
                     processes.extend(is_fenced.then_some((container, init)));
                     Ok(true)
                 }
-                Err(_) if fs::metadata(format!("/proc/{}/ns/net", init.pid)).is_err() => Ok(false),
-                Err(error) => Err(ErrorKind::Network(format!("fence the container: {error}"))),
+                Err(_) if fs::metadata(path).is_err() => Ok(false),
+                Err(cause) => Err(cause),
             }
         })
         .await
     }
 
     /// As [`Self::apply`], in a namespace that may have no process.
-    async fn apply_shared(&self, container: ContainerId, namespace: &SharedNamespace) -> Result<(), ErrorKind> {
-        let (marker, processes, thread) =
-            (self.marker(container), Arc::clone(&self.processes), namespace.enter().await?);
+    async fn apply_shared(
+        &self,
+        container: ContainerId,
+        rules: Rules,
+        namespace: SharedNamespace,
+    ) -> Result<(), ErrorKind> {
+        let (this, thread) = (self.clone(), namespace.enter().await?);
         on_thread(move || {
-            let (mut processes, thread) = (processes.lock(), thread);
+            let (mut processes, thread) = (this.processes.lock(), thread);
             processes.remove(&container);
-            in_namespace(thread.id, "net", move || fence::apply(&marker))
-                .map_err(|error| ErrorKind::Network(format!("fence the container: {error}")))
+            this.apply_in(container, rules, thread.id, namespace.0)
         })
         .await
+    }
+
+    /// Pauses those of these running containers that are not paused, until `work` is done. The caller holds [`Self::pausing`].
+    pub async fn while_paused<T>(
+        &self,
+        engine: &dyn Engine,
+        mut running: Vec<(ContainerId, &Container)>,
+        work: impl Future<Output = Result<T, ErrorKind>>,
+    ) -> Result<T, ErrorKind> {
+        running.retain(|(container, _)| !self.is_paused(*container));
+        let done = match all(running.iter().map(|(container, found)| self.pause(engine, *container, found))).await {
+            Ok(_) => work.await,
+            Err(cause) => Err(cause),
+        };
+        all(running.iter().map(|(container, found)| self.unpause(engine, *container, Some(found)))).await.and(done)
     }
 
     /// Pauses a running container. The caller holds [`Self::pausing`].
@@ -164,12 +223,11 @@ impl Fences {
 
 impl Containers {
     pub(super) async fn set_fence(&self, container: ContainerId, until: Deadline) -> Result<(), ErrorKind> {
-        let Fences { directory, .. } = &self.fences;
         let marker = self.fences.marker(container);
         if !marker.exists() {
             // Only our OCI runtime fences a container before its first instruction.
             self.engine.can_enter().await?;
-            fs::create_dir_all(directory).map_err(ErrorKind::io("create", directory))?;
+            self.fences.create_directory()?;
         }
         write_json(&marker, &until)?;
         self.apply_fence(container).await?;
@@ -181,6 +239,7 @@ impl Containers {
         if marker.exists() && !present && self.find(container).await?.is_some() {
             return Ok(false);
         }
+        self.remove_gate(container, present).await?;
         if !present && marker.exists() {
             // Without its fence the host would answer for the address again.
             self.routes.remove_lan_address(container).await?;
@@ -202,16 +261,16 @@ impl Containers {
 
     /// Makes the rules for a container and for its LAN address match its marker.
     async fn apply_fence(&self, container: ContainerId) -> Result<(), ErrorKind> {
-        let (inside, on_lan) = tokio::join!(self.fence_namespace(container), lan::fence(container));
+        let (inside, on_lan) = tokio::join!(self.apply_in_namespace(container, Rules::Fence), lan::fence(container));
         inside.and(on_lan.map_err(ErrorKind::from))
     }
 
-    /// Applies the marker in the container's network namespace, if it has one.
-    async fn fence_namespace(&self, container: ContainerId) -> Result<(), ErrorKind> {
+    /// Applies rules in the container's network namespace, if it has one.
+    pub(super) async fn apply_in_namespace(&self, container: ContainerId, rules: Rules) -> Result<(), ErrorKind> {
         if let Some(namespace) = self.fences.shared_namespace(container)? {
-            return self.fences.apply_shared(container, &namespace).await;
+            return self.fences.apply_shared(container, rules, namespace).await;
         }
-        if self.fences.apply(container, None).await? {
+        if self.fences.apply(container, rules, None).await? {
             return Ok(());
         }
         let process = match self.pending_start(container).await? {
@@ -219,15 +278,16 @@ impl Containers {
             Some(pending) => pending.restore.process(),
             None => self.find(container).await?.and_then(|found| found.pid),
         };
-        self.fences.apply(container, process).await.map(drop)
+        self.fences.apply(container, rules, process).await.map(drop)
     }
 
-    /// Fences a container that waits for its checkpoint, if it has a marker.
+    /// Gives a container that waits for its checkpoint its fence and its gate, if it has their markers.
     pub(super) async fn fence_prepared(&self, container: ContainerId, holder: u32) -> Result<(), ErrorKind> {
         if !self.fences.marker(container).exists() {
             return Ok(());
         }
-        self.fences.apply(container, Some(holder)).await.map(drop)
+        self.fences.apply(container, Rules::Gate, Some(holder)).await?;
+        self.fences.apply(container, Rules::Fence, Some(holder)).await.map(drop)
     }
 
     /// Starts a container from its beginning, unless it must wait for its turn in a Pod.
@@ -264,7 +324,8 @@ impl Containers {
         self.start_in_engine(container, found).await?;
         self.note_member_start(container).await;
         if self.fences.marker(container).exists()
-            && let Err(cause) = self.apply_fence(container).await
+            && let Err(cause) =
+                self.apply_in_namespace(container, Rules::Gate).await.and(self.apply_fence(container).await)
         {
             tracing::warn!(%container, %cause, "cannot renew a fence after a start");
         }

@@ -16,6 +16,7 @@ mod freeze;
 mod from_backup;
 mod frozen_flag;
 mod fs_group;
+mod gate;
 pub(super) mod group;
 mod hooks;
 mod images;
@@ -57,6 +58,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+pub use self::gate::gate_key;
 pub use baseline::Baselines;
 pub use devices::DeviceOps;
 pub(crate) use disk_use::ProjectLookup;

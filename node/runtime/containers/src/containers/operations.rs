@@ -26,8 +26,8 @@ use crate::migration::restore::Completion;
 use crate::migration::saved::{Saved, Saver, Unpacked};
 use crate::migration::throttle;
 use crate::traits::{
-    ContainerDetails, ExitDetails, GroupStep, ImageOps, LifecycleOps, MemberPaths, MigrationOps, NetworkOps,
-    ProtectionOps, StateOps,
+    ContainerDetails, ExitDetails, GateRequest, GroupStep, ImageOps, LifecycleOps, MemberPaths, MigrationOps,
+    NetworkOps, PausedWork, ProtectionOps, StateOps,
 };
 use crate::{
     Answer, Check, Deploy, Deployed, Description, ErrorKind, Filled, Frozen, Layered, ListedContainer, LogStream, Logs,
@@ -336,6 +336,20 @@ impl MigrationOps for Containers {
 impl ProtectionOps for Containers {
     fn fence(&self, container: ContainerId, until: Deadline) -> Answer<'_, ()> {
         Box::pin(within("fence", Some(container), QUICK, self.set_fence(container, until)))
+    }
+
+    fn gate(&self, container: ContainerId, request: Option<GateRequest>) -> Answer<'_, bool> {
+        Box::pin(within("hold the replies of", Some(container), QUICK, async move {
+            match request {
+                Some(request) => self.set_gate(container, request).await,
+                None => self.remove_gate(container, true).await.map(|()| false),
+            }
+        }))
+    }
+
+    fn while_paused(&self, members: Vec<ContainerId>, work: PausedWork) -> Answer<'_, ()> {
+        // No deadline, which would leave them paused.
+        Box::pin(within("pause", members.first().copied(), Duration::MAX, self.work_while_paused(members, work)))
     }
 
     fn unfence(&self, container: ContainerId, present: bool) -> Answer<'_, bool> {

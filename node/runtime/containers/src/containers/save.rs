@@ -384,7 +384,7 @@ impl SaveJob {
                 let empty = found.upper.insert(member.dir.join("layer"));
                 fs::create_dir(&*empty).map_err(ErrorKind::io("create", empty))?;
             }
-            sent.follow(member.init, found.trees(), with_memory)?;
+            sent.follow(member.init, found.trees(), with_memory, saver.before_round.is_some())?;
         }
         if self.running().is_empty() {
             let taken = now();

@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 use godwit_checkpoint::inventory::{Carried, Idleness};
 use godwit_checkpoint::pages::{Connection, Server};
 use godwit_checkpoint::saved::{MemorySaver, SavedMemory};
-use godwit_layer::{Form, Moment, TreeSaver};
+use godwit_layer::{Form, Moment, Replay, TreeId, TreeSaver, WriteLog};
 use godwit_oci::member::SHM;
 use godwit_pack::{Id, Sender, Store, corrupt};
 use godwit_protocol::group::MAX_GROUP_MEMBERS;
@@ -110,7 +110,12 @@ pub struct SaverState {
     /// Whether idle processes keep their last dump.
     pub(crate) skips_idle: bool,
     pub(crate) last_dump: Option<LastDump>,
+    /// Set if [logs](Saver::log) follow the checkpoints.
+    pub(crate) before_round: Option<BeforeRound>,
 }
+
+/// Is called before each round of files. The last call of a checkpoint, for [`Moment::Stopped`], precedes the instant of its files.
+pub type BeforeRound = Box<dyn Fn(Moment) + Send>;
 
 /// A dump that also stands for later instants, for as long as its processes are idle.
 pub(crate) struct LastDump {
@@ -155,6 +160,7 @@ impl Saver {
             members,
             skips_idle: false,
             last_dump: None,
+            before_round: None,
         })))
     }
 
@@ -179,6 +185,21 @@ impl Saver {
     /// Sets whether idle processes keep their last dump. The site that restores it must then advance their clocks.
     pub fn set_skips_idle(&self, skips_idle: bool) {
         self.state().skips_idle = skips_idle;
+    }
+
+    /// Prepares the next checkpoint for [`Self::log`]. Either all checkpoints of a session are prepared, or none.
+    pub fn prepare_log(&self, before_round: BeforeRound) {
+        self.state().before_round = Some(before_round);
+    }
+
+    /// Begins a log at the last checkpoint.
+    #[must_use]
+    pub fn log(&self) -> WriteLog {
+        let state = self.state();
+        let of_member = |(member, saver): (u16, &MemberSaver)| {
+            Vec::from_iter((0..).zip(&saver.trees).filter_map(|(index, tree)| tree.log([member, index])))
+        };
+        WriteLog::new((0..).zip(&state.members).flat_map(of_member).collect())
     }
 
     /// Leaves the tracking of the container's memory to a pre-copy: a page can have only one tracker.
@@ -209,9 +230,10 @@ impl MemberSaver {
         run: Option<Init>,
         roots: Result<Vec<SyncRoot>, ErrorKind>,
         with_memory: bool,
+        with_log: bool,
     ) -> Result<(), ErrorKind> {
         if self.trees.is_empty() || (run.is_some() && self.run != run) {
-            self.trees = open_trees(&roots?)?;
+            self.trees = open_trees(&roots?, with_log)?;
         }
         if self.run != run {
             (self.memory, self.run) = (None, run);
@@ -259,6 +281,7 @@ impl SaverState {
     }
 
     pub fn round_of_files(&mut self, moment: Moment) -> Result<u64, ErrorKind> {
+        self.before_round.iter().for_each(|tell| tell(moment));
         let trees = self.members.iter_mut().flat_map(|member| &mut member.trees);
         trees.map(|tree| Ok(tree.round(&mut self.sender, moment)?)).sum()
     }
@@ -274,11 +297,17 @@ pub(super) fn member_nodes(store: &Store) -> io::Result<Vec<Id>> {
     }
 }
 
-fn open_trees(roots: &[SyncRoot]) -> Result<Vec<TreeSaver>, ErrorKind> {
-    roots.iter().map(|root| Ok(TreeSaver::open(&root.path, root.form)?)).collect()
+fn open_trees(roots: &[SyncRoot], with_log: bool) -> Result<Vec<TreeSaver>, ErrorKind> {
+    let open = |root: &SyncRoot| {
+        TreeSaver::open(&root.path, root.form).map(|tree| if with_log { tree.with_log() } else { tree })
+    };
+    Ok(roots.iter().map(open).collect::<Result<_, _>>()?)
 }
 
-/// The last complete checkpoint of a store, ready to be restored.
+/// A tree's node, and its name in the log.
+type SavedTree = (Id, TreeId);
+
+/// The last complete checkpoint of a store, with its logged writes, ready to be restored.
 #[derive(Debug)]
 pub struct Unpacked {
     /// The container to create. A backup gets another id and address here.
@@ -286,11 +315,12 @@ pub struct Unpacked {
     pub info: SavedInfo,
     pub dir: TempDir,
     store: Arc<Store>,
-    trees: Vec<Id>,
-    /// The images and the memory.
+    log: Option<Arc<Replay>>,
+    trees: Vec<SavedTree>,
+    /// The images and the memory. None after a logged write, of which the memory knows nothing.
     processes: Option<[Id; 2]>,
     /// The named volumes of all members of its group, also of those that have left it since.
-    named: BTreeMap<String, Id>,
+    named: BTreeMap<String, SavedTree>,
     /// The other members, if the container leads a group.
     followers: Vec<Arc<Self>>,
 }
@@ -303,7 +333,7 @@ impl Unpacked {
     pub fn open(directory: &Path) -> Result<Self, ErrorKind> {
         let store = Arc::new(Store::open(directory).map_err(ErrorKind::Pack)?);
         match member_nodes(&store).map_err(ErrorKind::Pack)?[..] {
-            [only] => Self::open_member(&store, &only, directory, SMALL_FILES_MAX),
+            [only] => Self::open_member((&store, None), (0, &only), directory, SMALL_FILES_MAX),
             _ => Err(ErrorKind::Pack(corrupt("it has several containers"))),
         }
     }
@@ -313,7 +343,8 @@ impl Unpacked {
         let store = Arc::new(Store::open(directory).map_err(ErrorKind::Pack)?);
         let nodes = member_nodes(&store).map_err(ErrorKind::Pack)?;
         let most = SMALL_FILES_MAX.min(GROUP_FILES_MAX / nodes.len() as u64);
-        let members = nodes.iter().map(|node| Self::open_member(&store, node, directory, most));
+        let log = Replay::open(directory, &store.head().root).map_err(ErrorKind::Pack)?.map(Arc::new);
+        let members = (0..).zip(&nodes).map(|member| Self::open_member((&store, log.clone()), member, directory, most));
         let mut members = members.collect::<Result<Vec<_>, _>>()?;
         let mut named = BTreeMap::new();
         for one in &members {
@@ -324,7 +355,12 @@ impl Unpacked {
         Ok(Self { followers: members.into_iter().map(Arc::new).collect(), ..leader })
     }
 
-    fn open_member(store: &Arc<Store>, node: &Id, directory: &Path, most: u64) -> Result<Self, ErrorKind> {
+    fn open_member(
+        (store, log): (&Arc<Store>, Option<Arc<Replay>>),
+        (member, node): (u16, &Id),
+        directory: &Path,
+        most: u64,
+    ) -> Result<Self, ErrorKind> {
         let unpack = || {
             let dir = tempfile::tempdir_in(directory)?;
             let (files, trees, processes) = match store.node(node)?.children[..] {
@@ -334,12 +370,14 @@ impl Unpacked {
             };
             godwit_pack::read_directory(store, &files, dir.path(), most)?;
             let spec = read_at_most(&dir.path().join("spec.json"), MAX_FILE)?;
-            Ok((store.node(&trees)?.children, dir, processes, spec))
+            let trees =
+                store.node(&trees)?.children.into_iter().zip(0..=u16::MAX).map(|(id, index)| (id, [member, index]));
+            Ok((trees.collect(), dir, processes.filter(|_| log.is_none()), spec))
         };
         let (trees, dir, processes, spec) = unpack().map_err(ErrorKind::Pack)?;
         let (spec, info) = (Spec::from_json(&String::from_utf8_lossy(&spec))?, read_json(&dir.path().join(INFO))?);
         let (store, named, followers) = (Arc::clone(store), BTreeMap::new(), Vec::new());
-        Ok(Self { spec, info: info.unwrap_or_default(), dir, store, trees, processes, named, followers })
+        Ok(Self { spec, info: info.unwrap_or_default(), dir, store, log, trees, processes, named, followers })
     }
 
     /// Keeps only these followers, in this order. None if it lacks one.
@@ -371,7 +409,7 @@ impl Unpacked {
     }
 
     /// The mount points and trees of the volumes in this container's own node.
-    fn volumes(&self) -> impl Iterator<Item = (&String, &Id)> {
+    fn volumes(&self) -> impl Iterator<Item = (&String, &SavedTree)> {
         self.info.volumes.iter().zip(self.trees.iter().skip(1))
     }
 
@@ -408,13 +446,14 @@ impl Unpacked {
         })
     }
 
-    fn write_trees(&self, roots: &[SyncRoot], trees: &[Id], merged: Option<&Path>) -> Result<(), ErrorKind> {
-        for (root, id) in roots.iter().zip(trees) {
+    fn write_trees(&self, roots: &[SyncRoot], trees: &[SavedTree], merged: Option<&Path>) -> Result<(), ErrorKind> {
+        for (root, (id, name)) in roots.iter().zip(trees) {
+            let logged = self.log.as_ref().and_then(|log| log.of(*name));
             let mut receiver = file_sync::open(root, merged)?;
             let (read, write) = io::pipe().map_err(ErrorKind::Pack)?;
             let (written, applied) = std::thread::scope(|scope| {
                 let write = io::BufWriter::with_capacity(1 << 20, write);
-                let writer = scope.spawn(|| godwit_layer::saved_changes(&self.store, id, root.form, write));
+                let writer = scope.spawn(|| godwit_layer::saved_changes(&self.store, (id, logged), root.form, write));
                 let applied = receiver.apply(read);
                 (writer.join(), applied)
             });

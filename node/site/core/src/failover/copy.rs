@@ -22,12 +22,12 @@ use godwit_containers::traits::StateOps;
 use godwit_containers::{ErrorKind, State};
 use godwit_layer::SessionError;
 use godwit_ledger::block::Height;
-use godwit_ledger::failover::{Copied, CopyOrder, Input};
+use godwit_ledger::failover::{Copied, CopyOrder, Input, gates};
 use godwit_net::{OnCut, Protocol, Transfer};
 use godwit_options::clock::now;
 use godwit_options::error::chain;
 use godwit_os::deadline::scaled;
-use godwit_protocol::protection::{Checkpoint, Content, Recovery};
+use godwit_protocol::protection::{Checkpoint, Content};
 use godwit_protocol::site::{self, Observation};
 use godwit_protocol::{Bytes, ContainerId, Hash, Signed, Time, encode};
 use parking_lot::Mutex;
@@ -40,6 +40,7 @@ use tracing::{debug, warn};
 
 use super::freshness::StoredCopy;
 use super::revisions::trials_begun;
+use super::writes::Cut;
 use super::{Protector, clocks};
 use crate::activity::Request;
 use crate::loop_core::LoopCore;
@@ -82,6 +83,9 @@ pub(super) struct Session {
     taken: Option<Time>,
     /// Whether the present checkpoint began behind a fence that stays closed.
     is_last: bool,
+    /// Whether a log follows each checkpoint, and the present checkpoint's hold on the last log.
+    is_logged: bool,
+    cut: Option<Cut>,
 }
 
 /// For each container, the standby's term when the last checkpoint was requested.
@@ -172,6 +176,10 @@ impl Protector {
                 )
             }
         };
+        slot.iter_mut().for_each(|session| session.cut = None);
+        if result == Copied::Stored {
+            self.tell_gates(gates::Input::Copied(container, order.term));
+        }
         let is_overtaken = interrupted.is_cancelled() || self.trials_for(order) != trials;
         let (result, fault) = if is_overtaken { (Copied::Failed, None) } else { (result, fault) };
         self.context.metrics.count_checkpoint(if result == Copied::Stored { "stored" } else { "failed" });
@@ -205,8 +213,12 @@ impl Protector {
         let key = |order: &CopyOrder| (order.epoch, order.standby, order.term, order.recovery);
         let tracks = self.context.allows(&order.container, Request::TrackPages);
         let members = self.members(&order.container);
-        let terms = (key(&order), tracks, &members, trials);
-        if slot.as_ref().is_some_and(|its| (key(&its.order), its.tracks, &its.members, its.trials) != terms) {
+        let gate = self.gate_of(&order.container);
+        let terms = (key(&order), tracks, &members, trials, gate.is_some());
+        if slot
+            .as_ref()
+            .is_some_and(|its| (key(&its.order), its.tracks, &its.members, its.trials, its.is_logged) != terms)
+        {
             close(slot).await;
         }
         let mut _turn = None;
@@ -221,6 +233,8 @@ impl Protector {
                 none.insert(opened.ok_or(io::ErrorKind::Interrupted)??)
             }
         };
+        (session.is_logged, session.cut) = (gate.is_some(), gate.map(|gate| Cut::new(self, gate, order.standby)));
+        session.cut.iter().for_each(|cut| session.saver.prepare_log(cut.before_round()));
         let lease_end = self.leases.borrow().get(&order.container).map(|(_, lease)| lease.until.uptime);
         session.is_last =
             self.is_stopping.load(Ordering::Relaxed) && lease_end.is_some_and(|end| end <= clocks().uptime);
@@ -231,9 +245,11 @@ impl Protector {
             |with_memory| self.context.runtime.save(order.container, session.saver.clone(), dir.clone(), with_memory);
         // CRIU cannot dump a paused container. Its files have writes that the last checkpoint with memory lacks.
         let (resumes, is_paused) =
-            (order.recovery == Recovery::Resume, members.iter().any(|id| self.context.disk.is_paused(id)));
+            (order.recovery.copies_memory(), members.iter().any(|id| self.context.disk.is_paused(id)));
         session.without_dumps.take_if(|(until, _)| *until <= Instant::now());
-        let (with_memory, began) = (resumes && !is_paused && session.without_dumps.is_none(), Instant::now());
+        let is_syncing = !session.is_last && session.cut.as_ref().is_some_and(Cut::is_syncing);
+        let (with_memory, began) =
+            (resumes && !is_paused && !is_syncing && session.without_dumps.is_none(), Instant::now());
         let error = match save(with_memory).await {
             Ok(saved) => {
                 let content = if with_memory { Content::Memory } else { Content::Files };
@@ -375,6 +391,8 @@ impl Protector {
             without_dumps: None,
             taken: None,
             is_last: false,
+            is_logged: false,
+            cut: None,
         })
     }
 
@@ -414,9 +432,16 @@ impl Protector {
         let signed =
             Signed::sign(&self.context.net.mesh(), &self.context.key, body).and_then(|it| encode(&it.into_signed()));
         let (saver, statement) = (session.saver.clone(), signed.map_err(io::Error::other)?);
-        let sent = spawn_blocking(move || saver.commit(root, &statement)).await??;
+        let mut cut = session.cut.take();
+        cut.iter_mut().for_each(Cut::keep);
+        let store = move || {
+            let sent = saver.commit(root, &statement)?;
+            cut.filter(|_| root.is_some()).into_iter().for_each(|cut| cut.stored(body, saver.log()));
+            io::Result::Ok(sent)
+        };
+        let sent = spawn_blocking(store).await??;
         match saved {
-            Some(Saved { files, .. }) if order.recovery == Recovery::Resume => {
+            Some(Saved { files, .. }) if order.recovery.copies_memory() => {
                 let copy = StoredCopy { standby: order.standby, term: Some(term), files, is_last: session.is_last };
                 self.record_copy(container, copy).await;
             }

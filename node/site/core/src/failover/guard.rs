@@ -13,6 +13,7 @@ use godwit_protocol::handoff::early::may_have_run;
 use godwit_protocol::handoff::{Action, Task};
 use godwit_protocol::{ContainerId, Millis};
 
+use super::writes::GateHandle;
 use super::{FailoverHost, FenceJob, Protector, clocks};
 use crate::activity::StartCause;
 use crate::handoff::{self, Permit};
@@ -28,6 +29,8 @@ const LEFT_MIN: Millis = Millis(1_000);
 struct Guard {
     protector: Arc<Protector>,
     is_protected: bool,
+    /// The gate of a container that is to arrive.
+    gate: Option<Arc<GateHandle>>,
     /// The container and its followers, and those of them that were taken from this site.
     members: Vec<ContainerId>,
     taken: Vec<ContainerId>,
@@ -58,6 +61,7 @@ impl FailoverHost {
         Arc::new(Guard {
             protector: Arc::clone(&self.protector),
             is_protected,
+            gate: matches!(task.action, Action::Prepare { .. }).then(|| self.gate_for(core, container)).flatten(),
             taken: members.iter().copied().filter(is_taken).collect(),
             members,
             keeps_copy: state.keeps_own_copy(&core.context.me, &container),
@@ -73,6 +77,11 @@ fn no_lease(container: ContainerId, operation: &'static str) -> Error {
 impl handoff::Guard for Guard {
     fn before<'a>(&'a self, task: &'a Task) -> BoxFuture<'a, Result<Permit, Error>> {
         Box::pin(self.permit(task))
+    }
+
+    fn after<'a>(&'a self, task: &'a Task) -> BoxFuture<'a, Result<(), Error>> {
+        let is_frozen = matches!(task.action, Action::Freeze { .. });
+        Box::pin(async move { if is_frozen { self.protector.flush(task.container).await } else { Ok(()) } })
     }
 }
 
@@ -91,6 +100,7 @@ impl Guard {
                 for member in &self.members {
                     protector.context.runtime.fence(*member, Deadline::default()).await?;
                 }
+                protector.prepare_gate(self.gate.as_deref(), &self.members).await?;
             }
             Action::Prepare { .. } => {
                 for member in &self.members {
@@ -137,7 +147,10 @@ impl Protector {
         let mut starts = starts?;
         starts.push(self.begin_start(members));
         // A new run may write what no checkpoint has.
-        members.iter().filter_map(|id| self.members(id).first().copied()).for_each(|leader| self.forget_copy(&leader));
+        for leader in members.iter().filter_map(|id| self.members(id).first().copied()) {
+            self.forget_copy(&leader);
+            self.end_logs(&leader);
+        }
         if let Some(isolation) = isolation {
             isolation.enforce().await?;
         }
@@ -175,10 +188,10 @@ impl Protector {
         if joins_unfenced.await == Ok(true) {
             return Ok(());
         }
-        self.event_loop.tell(move |failover, _| {
+        self.event_loop.tell(move |failover, core| {
             let Some((epoch, lease)) = failover.protector.leases.borrow().get(&leader).copied() else { return };
             failover.fenced.insert(container);
-            failover.change_fence(container, FenceJob::Renew(epoch, lease));
+            failover.change_fence(container, FenceJob::Renew(epoch, lease, failover.gate_for(core, leader)));
         });
         let mut leases = self.leases.subscribe();
         let fenced = async { leases.wait_for(|leases| leases.contains_key(&container)).await.is_ok() };

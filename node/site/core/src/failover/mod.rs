@@ -24,6 +24,7 @@ mod revisions;
 mod standby;
 mod status;
 mod turns;
+mod writes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -35,12 +36,14 @@ use std::time::Instant;
 pub use farewell::Farewell;
 pub use first_fence::stored_exemptions;
 pub(crate) use freshness::has_last_copy;
+use futures::TryFutureExt;
 use futures::future::BoxFuture;
 use godwit_config::storage::damage;
 use godwit_config::storage::layout::{ACTIVATED, LONGEST_LEASE, STANDBY, VERDICTS};
 use godwit_config::storage::markers::Markers;
 use godwit_containers::traits::ProtectionOps;
 use godwit_ledger::block::Height;
+use godwit_ledger::failover::gates::{self, Gates};
 use godwit_ledger::failover::{Effect, Exemptions, Failover, Input, Lease, Now, Stored};
 use godwit_oci::fence;
 use godwit_options::clock::now;
@@ -86,6 +89,9 @@ pub struct FailoverHost {
     unready: BTreeMap<ContainerId, String>,
     /// The last time at which a local container was seen to be paused for want of a lease.
     last_pause: Option<Instant>,
+    /// The gates' state machine, and the inputs for its next step.
+    gates: Gates,
+    gate_inputs: Vec<gates::Input>,
 }
 
 /// The failover's handle, which its tasks and other features use outside the loop.
@@ -101,6 +107,9 @@ pub struct Protector {
     terms: copy::Terms,
     /// Per-container locks on the checkpoint stores.
     stores: Turns<()>,
+    /// The same for their logs.
+    logs: Turns<()>,
+    gates: writes::Gates,
     readiness: readiness::Readiness,
     pub first_copies: first_copies::FirstCopies,
     /// The starts that have entered the gate. One is under way while its token lives.
@@ -115,7 +124,10 @@ pub struct Protector {
 pub(super) type StaysStopped = Box<dyn Fn(ContainerId, i64) -> BoxFuture<'static, bool> + Send + Sync>;
 
 enum FenceJob {
-    Renew(Epoch, Lease),
+    /// With the container's gate, if it is to have one.
+    Renew(Epoch, Lease, Option<Arc<writes::GateHandle>>),
+    /// Hands the gate of this leader the container's present network namespace.
+    FindNetwork(ContainerId),
     Suspend,
     /// Ends a checkpoint's pause of an exempt container, if the engine has failed to. For other containers a renewal does that.
     Unpause,
@@ -155,7 +167,10 @@ impl FailoverHost {
         let verdict = |id: &ContainerId| decode(&fs::read(data.join(VERDICTS).join(id.to_string())).ok()?).ok();
         exemptions.retain(|id, _| !fenced.contains(id));
         first_fence::remember(data, &exemptions);
-        let machine = machine.with_verdicts(verdicts.iter().filter_map(verdict)).with_exemptions(exemptions);
+        let machine =
+            machine.with_verdicts(verdicts.iter().filter_map(verdict)).with_exemptions(exemptions).with_gates(true);
+        let leads = |id: &ContainerId| context.ledger.borrow().leader(id) == *id;
+        let gates = Gates::new(context.me, rand::random(), fenced.iter().copied().filter(leads));
         let (leases, sessions, terms, readiness, unready, first_copies, starts) = Default::default();
         let protector = Arc::new(Protector {
             context,
@@ -166,6 +181,8 @@ impl FailoverHost {
             sessions,
             terms,
             stores: Turns::default(),
+            logs: Turns::default(),
+            gates: writes::Gates::default(),
             readiness,
             first_copies,
             starts,
@@ -185,6 +202,8 @@ impl FailoverHost {
             successor: None,
             unready,
             last_pause: None,
+            gates,
+            gate_inputs: Vec::new(),
             workers: BTreeMap::new(),
             faults: BTreeMap::new(),
         };
@@ -227,14 +246,15 @@ impl Protector {
         while let Some(job) = jobs.recv().await {
             let is_renewal = matches!(job, FenceJob::Renew(..));
             let done = match job {
-                FenceJob::Renew(epoch, lease) => {
-                    let until = deadline::for_kernel(lease.until);
-                    self.context
-                        .runtime
-                        .fence(container, until)
-                        .await
-                        .map(|()| self.note_lease(container, epoch, lease))
+                FenceJob::Renew(epoch, lease, gate) => {
+                    let fence = |()| self.context.runtime.fence(container, deadline::for_kernel(lease.until));
+                    let renewed = self.renew_gate(container, gate.as_deref()).and_then(fence).await;
+                    renewed.map(|()| self.note_lease(container, epoch, lease))
                 }
+                FenceJob::FindNetwork(leader) => match self.gate_of(&leader).zip(self.fence_deadline(&container)) {
+                    Some((gate, _)) => self.renew_gate(container, Some(&gate)).await,
+                    None => Ok(()),
+                },
                 FenceJob::Suspend => self.context.runtime.suspend(container).await,
                 FenceJob::Unpause => self.context.runtime.unfence(container, true).await.map(drop).or(Ok(())),
                 FenceJob::Remove(present) => self.context.runtime.unfence(container, present).await.map(|is_gone| {
@@ -272,6 +292,7 @@ impl FailoverHost {
         if !core.site.is_awake() {
             return Ok(());
         }
+        let is_tick = input == Input::Tick;
         core.failover.set_pledged(core.ledger.replica().is_pledged());
         if !matches!(input, Input::Message(..)) {
             let (doubts, awaits_engine) =
@@ -306,14 +327,24 @@ impl FailoverHost {
                 Effect::Evict(container) => self.evict(core, container),
             }
         }
-        Ok(())
+        if is_tick { self.step_gates(core) } else { Ok(()) }
     }
 
     fn renew_fences(&mut self, core: &LoopCore, leader: ContainerId, epoch: Epoch, lease: Lease) {
         for member in self.fenced_with(core, leader) {
             self.fenced.insert(member);
-            self.change_fence(member, FenceJob::Renew(epoch, lease));
+            self.change_fence(member, FenceJob::Renew(epoch, lease, self.gate_for(core, leader)));
         }
+    }
+
+    fn find_networks(&mut self, core: &LoopCore, leader: ContainerId) {
+        for member in self.fenced_with(core, leader) {
+            self.change_fence(member, FenceJob::FindNetwork(leader));
+        }
+    }
+
+    fn gate_for(&self, core: &LoopCore, leader: ContainerId) -> Option<Arc<writes::GateHandle>> {
+        core.ledger.committed().keeps_writes(&leader).then(|| self.protector.gate(leader))
     }
 
     /// The containers that a leader's lease covers.
@@ -399,6 +430,7 @@ impl FailoverHost {
         });
         let is_copied = |id: &ContainerId| is_ours(id) && core.allows(id, Request::CopyToStandby);
         self.protector.end_sessions(|id| state.standby(id).filter(|_| is_copied(id)).map(|standby| standby.term));
+        self.protector.retain_gates(|id| is_protected(id) || self.fenced.contains(id));
         take_if(&mut self.copied, |id| !is_protected(id)).iter().for_each(|id| self.protector.forget_copy(id));
         for id in take_if(&mut self.stores, |id| !state.keeps_checkpoint(&me, id) && !is_activating(id)) {
             tokio::spawn(Arc::clone(&self.protector).retire_store(id));

@@ -47,6 +47,7 @@ const RECOVERING: &str = "recovering";
 const RETRYING: Duration = Duration::from_secs(30);
 
 const ONLY_FILES: &str = "its checkpoint has only its files";
+const SYNCED_SINCE: &str = "its copy has every acknowledged write, and no memory that is as new";
 
 /// The reason why a recovery attempt failed, and whether the container may be running nonetheless.
 struct Setback {
@@ -364,6 +365,7 @@ impl Protector {
             }
             let memory = match author.filter(|_| checkpoint.is_resumable()) {
                 Some(author) => arrivals[0].admission.check_memory_source(&author, false),
+                None if self.has_all_writes(&container) => Err(SYNCED_SINCE.to_owned()),
                 None => Err(ONLY_FILES.to_owned()),
             };
             if let (Err(why), false) = (&memory, allowed.may_restart) {
@@ -386,6 +388,10 @@ impl Protector {
             markers.clear(&container);
         }
         up
+    }
+
+    fn has_all_writes(&self, container: &ContainerId) -> bool {
+        self.context.ledger.borrow().in_step(container).is_some_and(|entry| entry.standby == Some(self.context.me))
     }
 
     /// Sets aside the files of members that have run here, because they are newer than the checkpoint's. Members run only if

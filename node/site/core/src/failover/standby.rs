@@ -16,7 +16,7 @@ use godwit_ledger::failover::Input;
 use godwit_ledger::state::State;
 use godwit_net::{Protocol, Transfer};
 use godwit_os::deadline::scaled;
-use godwit_pack::{Head, Id, Store};
+use godwit_pack::{Head, Id, LogReader, Store};
 use godwit_protocol::protection::{Checkpoint, Content};
 use godwit_protocol::{ContainerId, Hash, Signed, SiteId, decode};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -38,8 +38,18 @@ const OPENING: Duration = Duration::from_secs(5);
 const RENEWAL_PERIOD: u64 = 3_600_000;
 
 /// Reads the owner's signed statement of a store's latest checkpoint.
-pub(super) fn statement(store: &Path) -> Option<Signed<Checkpoint>> {
+pub(super) fn stored_statement(store: &Path) -> Option<Signed<Checkpoint>> {
     decode(&Head::read(store).ok()??.statement).ok()
+}
+
+/// The same, or that of the checkpoint's log once it has an entry.
+pub(super) fn statement(store: &Path) -> Option<Signed<Checkpoint>> {
+    let stored = stored_statement(store)?;
+    let logged = || {
+        let mut log = LogReader::open(store, &stored.body.root.0).ok()??;
+        log.next_entry().ok()?.and(decode(&log.statement).ok())
+    };
+    logged().or(Some(stored))
 }
 
 /// Whether a statement differs from the stored one only in its number and time. A takeover accepts either, so the disk needs only one.
@@ -61,6 +71,7 @@ fn has_role(state: &State, me: SiteId, owner: SiteId, container: &ContainerId, t
 impl Protector {
     pub(super) fn serve_owners(self: &Arc<Self>) {
         self.watch_readiness();
+        self.serve_logs();
         let this = Arc::clone(self);
         self.context.net.serve_transfers(Protocol::Standby, move |owner, stream| {
             let this = Arc::clone(&this);
@@ -86,12 +97,16 @@ impl Protector {
         };
         let unknown = |_| io::Error::other("this site is not the standby of its container");
         let (container, term, nonce) = timeout(scaled(OPENING), opening).await.map_err(unknown)??;
+        if ledger.borrow().keeps_writes(&container) {
+            // A takeover then need not wait for them.
+            self.counts().await;
+        }
         let (_turn, interrupted) = self.stores.seize(container).await;
         let prepared = self.prepare_store(owner, container, nonce, &mut stream);
         let images = interrupted.run_until_cancelled(prepared).await.ok_or(io::ErrorKind::BrokenPipe)??;
 
         let directory = self.path(STANDBY, container);
-        let last = statement(&directory).filter(|last| last.body.term == term);
+        let last = stored_statement(&directory).filter(|last| last.body.term == term);
         let mut sequence = last.map_or(0, |last| last.body.sequence);
         stream.write_all(&[&[READY][..], &sequence.to_be_bytes()].concat()).await?;
         let session = interrupted.child_token();

@@ -10,7 +10,7 @@ use godwit_oci::fence::Deadline;
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::hosting::Unwelcome;
 use godwit_protocol::operator::Home;
-use godwit_protocol::protection::{Checkpoint, Recovery};
+use godwit_protocol::protection::Checkpoint;
 use godwit_protocol::{ContainerId, Signed};
 
 use super::{FailoverHost, FenceJob, clocks};
@@ -50,6 +50,7 @@ impl FailoverHost {
         let mut faults = self.faults.clone();
         let unready = self.unready.iter().filter(|(id, _)| !core.owns(id));
         faults.extend(unready.map(|(id, why)| (*id, why.clone())));
+        faults.extend(self.protector.gate_faults());
         faults.extend(unfit_standbys(core));
         faults.extend(unwelcome_standbys(core).into_iter().map(|(id, why)| (id, why.to_string())));
         // The pauses come first, because the list is bounded.
@@ -103,7 +104,7 @@ pub(super) fn unwelcome_standbys(core: &LoopCore) -> BTreeMap<ContainerId, Unwel
 /// The local containers whose copy is at a site that could not resume it, each with the cause.
 fn unfit_standbys(core: &LoopCore) -> impl Iterator<Item = (ContainerId, String)> {
     let state = core.ledger.state();
-    let resumed = state.protected_of(&core.context.me).filter(|(.., it)| it.protection.recovery == Recovery::Resume);
+    let resumed = state.protected_of(&core.context.me).filter(|(.., it)| it.protection.recovery.copies_memory());
     resumed.filter_map(|(id, ..)| {
         let (site, _) = state.protector(&id)?;
         Some((id, format!("{UNFIT_STANDBY}{} {}", core.history.site(&site), core.site.standby_misfit(&id, &site)?)))

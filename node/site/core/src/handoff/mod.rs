@@ -257,7 +257,7 @@ impl Context {
     }
 
     async fn perform(&self, order: &Order) -> Result<Outcome, Failure> {
-        let (offer, container) = (order.task.offer, order.task.container);
+        let offer = order.task.offer;
         // CRIU may fault on missing pages, and the socket that `fetch` opened does not survive a daemon restart. Failing to
         // reopen it is not fatal: the restore may need no page.
         if let Some(Err(failure)) = order.step.page_source().map(|source| self.bridge(offer, source)) {
@@ -276,6 +276,13 @@ impl Context {
         if !permit.is_granted {
             return Ok(Outcome::Settled);
         }
+        let outcome = self.perform_step(order).await?;
+        order.guard.after(&order.task).await?;
+        Ok(outcome)
+    }
+
+    async fn perform_step(&self, order: &Order) -> Result<Outcome, Failure> {
+        let (offer, container) = (order.task.offer, order.task.container);
         if let Some(group) = group::GroupTask::of(self, order) {
             return group.perform(&order.step).await;
         }

@@ -127,9 +127,13 @@ pub struct Incoming {
     pub owed: Option<OwedProof>,
 }
 
-/// Runs before each task of a handoff, and may refuse the task.
+/// Runs before each task of a handoff, and may refuse the task; and after it, and may fail it.
 pub trait Guard: Debug + Send + Sync {
     fn before<'a>(&'a self, task: &'a Task) -> BoxFuture<'a, Result<Permit, godwit_containers::Error>>;
+
+    fn after<'a>(&'a self, _task: &'a Task) -> BoxFuture<'a, Result<(), godwit_containers::Error>> {
+        Box::pin(std::future::ready(Ok(())))
+    }
 }
 
 /// A guard's answer to a task.

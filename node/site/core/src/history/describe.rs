@@ -210,9 +210,6 @@ fn failover(change: &FailoverChange, names: &History) -> String {
         FailoverChange::CopyStatus(CopyStatus { currency: Currency::Stale, .. }) => {
             format!("{name}: its copies are stale")
         }
-        FailoverChange::CopyStatus(CopyStatus { currency: Currency::Untracked, .. }) => {
-            format!("{name}: any checkpoint counts")
-        }
         FailoverChange::CopyStatus(_) => format!("{name}: its standby is in step"),
         FailoverChange::PassOn(pass) => format!("{name}: {}", pass.reason),
         FailoverChange::TakeBack(claim) => format!("{name}, {} approvals", claim.approvals.len()),

@@ -73,6 +73,7 @@ pub struct Observed {
     pub usage: BTreeMap<ContainerId, Use>,
     pub clients: BTreeMap<ClientId, Sighting>,
     pub awake_because: BTreeMap<ContainerId, String>,
+    pub commit_waits: BTreeMap<ContainerId, std::time::Duration>,
 }
 
 /// This site's view of one member.

@@ -4,7 +4,7 @@ use godwit_api::text_causes::FaultCause;
 use godwit_api::view::{ContainerState, MemoryLossView, OnSiteLoss, Problem, ProtectionView, TakeoverView};
 use godwit_ledger::state::Container;
 use godwit_options::clock::now;
-use godwit_protocol::protection::{Content, Recovery};
+use godwit_protocol::protection::Content;
 use godwit_protocol::{ContainerId, Millis};
 
 use super::Snapshot;
@@ -25,12 +25,13 @@ impl Snapshot {
     /// Updates the gauges of this site's protected containers.
     pub fn measure_protection(&self, states: &StateTable, metrics: &Metrics) {
         let mut counts = [0, 0];
-        metrics.copy_age_ms.clear();
+        metrics.clear_copies();
         for (id, known, _) in self.state.protected_of(&self.me) {
             let Some(view) = self.protection(&id, known, states) else { continue };
             counts[usize::from(view.protected)] += 1;
-            if let Some((standby, age)) = view.standby.zip(view.copy_age_ms) {
-                metrics.set_copy_age(id, standby, age);
+            if let Some(standby) = view.standby {
+                let values = [view.copy_age_ms.map(|age| age.0), view.in_step.map(u64::from), view.commit_wait_us];
+                metrics.set_copy(id, standby, values);
             }
         }
         metrics.containers_unprotected.set(counts[0]);
@@ -54,6 +55,11 @@ impl Snapshot {
         let is_behind = |member: &ContainerId| {
             self.state.revision_of_copy(member, copy.map(|copy| copy.term)) != self.state.revision(member)
         };
+        let in_step = self
+            .state
+            .keeps_writes(id)
+            .then(|| holder.is_some_and(|(site, _)| self.state.standby_in_step(id) == Some(site)));
+        let fault = states.fault(&known.owner, id);
         let lack = match (holder, copy.map(|copy| copy.content), unready) {
             _ if is_recovering => Some(format!("it is being brought up at {}", self.history.site(&known.owner))),
             (None, ..) if self.state.must_stay(id) => Some("its constraints allow no site as its standby".to_owned()),
@@ -61,10 +67,16 @@ impl Snapshot {
             (Some(_), None, _) if heard.is_none() => Some("its standby does not answer".to_owned()),
             (_, _, Some(why)) => Some(format!("its standby could not start it: {why}")),
             (_, copy, _) if copy.is_none() || !is_confirmed => Some("its standby has no copy yet".to_owned()),
+            _ if in_step == Some(false) => {
+                Some("its standby's copy is stale, and may lack acknowledged writes".to_owned())
+            }
             _ if self.state.group_members(id).iter().any(is_behind) => {
                 Some("its standby's copy is of an earlier revision".to_owned())
             }
-            (_, Some(Content::Files), _) if setting.recovery == Recovery::Resume => {
+            // Without a fault that is the copy of a container that syncs.
+            (_, Some(Content::Files), _)
+                if setting.recovery.copies_memory() && (in_step.is_none() || fault.is_some()) =>
+            {
                 Some("its standby has only its files".to_owned())
             }
             (_, Some(Content::Memory | Content::Files), _) if age > Some(Millis(setting.every.0 * 3).plus(OVERDUE)) => {
@@ -74,7 +86,6 @@ impl Snapshot {
                 format!("its former standby {} keeps its copy until the next has one", self.history.site(&site))
             }),
         };
-        let fault = states.fault(&known.owner, id);
         let cause = fault.map(FaultCause::of);
         let is_unfit = cause == Some(FaultCause::UnfitStandby);
         let problem = match (lack, fault) {
@@ -86,13 +97,25 @@ impl Snapshot {
         Some(ProtectionView {
             on_site_loss: OnSiteLoss::of(Some(setting)),
             checkpoint_every_ms: setting.every,
-            protected: is_usable && is_confirmed && unready.is_none() && !is_recovering && !is_unfit,
+            protected: is_usable
+                && is_confirmed
+                && in_step != Some(false)
+                && unready.is_none()
+                && !is_recovering
+                && !is_unfit,
             standby: standby.map(|standby| standby.site),
             standby_name: standby.map(|standby| self.history.site(&standby.site)),
             copy: copy.map(|copy| copy.content),
             copy_site,
             copy_site_name: copy_site.map(|site| self.history.site(&site)),
             copy_age_ms: age,
+            in_step,
+            commit_wait_us: self
+                .observed
+                .commit_waits
+                .get(id)
+                .filter(|_| in_step == Some(true))
+                .and_then(|wait| wait.as_micros().try_into().ok()),
             problem,
         })
     }

@@ -126,6 +126,7 @@ impl Publisher {
             usage,
             clients,
             awake_because,
+            commit_waits: core.context.commit_waits.lock().clone(),
         }));
     }
 

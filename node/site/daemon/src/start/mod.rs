@@ -159,6 +159,7 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
     let context = Arc::new_cyclic(|context| SiteContext {
         sleep_troubles: Default::default(),
         awake_because: Default::default(),
+        commit_waits: Default::default(),
         outdated_pods: Default::default(),
         waiting_revisions: godwit_daemon_core::waiting_revisions::WaitingRevisions::open(&config.data_dir),
         guest_images: godwit_daemon_core::context::GuestImages::open(runtime.clone(), &config),

@@ -26,6 +26,7 @@ pub(super) async fn protect(
         Some(OnSiteLoss::Wait) => "has no standby, and waits for its site",
         Some(OnSiteLoss::Restart) => "restarts at a standby",
         Some(OnSiteLoss::Resume) => "resumes at a standby",
+        Some(OnSiteLoss::Rewind) => "resumes at a standby from its last checkpoint",
         None => "updated",
     };
     for members in subjects::groups(project.containers.iter().filter(|one| one.fleet.is_none())) {
@@ -51,7 +52,7 @@ pub(super) async fn protect(
 /// A stateless container has no memory to resume.
 fn action_for(container: &ContainerView, update: &Update) -> Option<OnSiteLoss> {
     match update.on_site_loss {
-        Some(OnSiteLoss::Resume) if container.kind == Kind::Stateless => Some(OnSiteLoss::Restart),
+        Some(OnSiteLoss::Resume | OnSiteLoss::Rewind) if container.kind == Kind::Stateless => Some(OnSiteLoss::Restart),
         action => action,
     }
 }

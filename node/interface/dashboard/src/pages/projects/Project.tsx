@@ -124,7 +124,9 @@ function Standby({ of: { protection } }: { of: View }) {
   return (
     <>
       <SiteLink id={protection.standby} name={protection.standby_name} />
-      <small className="detail">{protection.copy ? `${duration(protection.copy_age_ms)} behind` : "no copy yet"}</small>
+      <small className="detail">
+        {protection.in_step ? "in step" : protection.copy ? `${duration(protection.copy_age_ms)} behind` : "no copy yet"}
+      </small>
     </>
   );
 }

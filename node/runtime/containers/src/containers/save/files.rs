@@ -15,7 +15,6 @@ use super::{Captured, SaveJob};
 use crate::ErrorKind;
 use crate::blocking::on_thread;
 use crate::containers::Containers;
-use crate::containers::group::all;
 use crate::engine::Container;
 use crate::migration::file_sync::SyncRoot;
 use crate::migration::saved::SaverState;
@@ -33,17 +32,16 @@ fn digest(roots: impl IntoIterator<Item = Hash>) -> Hash {
 impl SaveJob {
     pub(super) fn capture_files(&self, saver: &mut SaverState) -> Result<Captured, ErrorKind> {
         let _paused = self.pause_sessions();
-        let (_turn, mut running, tokio) = (self.turn(false)?, self.running(), Handle::current());
-        let Self { engine, fences, .. } = self;
-        running.retain(|(one, _)| !fences.is_paused(one.container));
+        let _turn = self.turn(false)?;
+        let running = self.running().into_iter().map(|(one, _)| (one.container, &one.found)).collect();
         saver.sender.defer();
         let began = Instant::now();
-        let paused =
-            tokio.block_on(all(running.iter().map(|(one, _)| fences.pause(&**engine, one.container, &one.found))));
-        let (taken, read) = (now(), paused.and_then(|_| saver.round_of_files(Moment::Stopped)));
-        tokio
-            .block_on(all(running.iter().map(|(one, _)| fences.unpause(&**engine, one.container, Some(&one.found)))))?;
-        read.map(|_| Captured::files(taken, began.elapsed()))
+        let read = async {
+            let taken = now();
+            saver.round_of_files(Moment::Stopped).map(|_| taken)
+        };
+        let taken = Handle::current().block_on(self.fences.while_paused(&*self.engine, running, read))?;
+        Ok(Captured::files(taken, began.elapsed()))
     }
 
     /// The digest of all members' trees, as of their last round.

@@ -61,7 +61,12 @@ impl Unpacked {
     /// A digest of the images, files and memory of all members, without their specifications and exit codes.
     pub fn data_digest(self: &Arc<Self>) -> Hash {
         let ids = self.members().into_iter().flat_map(|one| {
-            [vec![one.spec.image.id.0], one.trees.clone(), one.processes.map(Vec::from).unwrap_or_default()].concat()
+            [
+                vec![one.spec.image.id.0],
+                one.trees.iter().map(|(id, _)| *id).collect(),
+                one.processes.map(Vec::from).unwrap_or_default(),
+            ]
+            .concat()
         });
         Hash::of(&Vec::from_iter(ids.flatten()))
     }
@@ -93,8 +98,8 @@ impl Unpacked {
     fn send_rest(self: &Arc<Self>, sender: &mut Sender) -> io::Result<()> {
         let (store, empty, mut nodes) = (&self.store, sender.node(&[], Vec::new())?, Vec::new());
         for (member, node) in self.members().iter().zip(member_nodes(store)?) {
-            let volumes = member.volumes().map(|(at, id)| if member.is_shared_shm(at) { id } else { &empty });
-            let trees = member.trees.iter().take(1).chain(volumes).map(|id| copy(store, id, sender));
+            let volumes = member.volumes().map(|(at, (id, _))| if member.is_shared_shm(at) { id } else { &empty });
+            let trees = member.trees.iter().take(1).map(|(id, _)| id).chain(volumes).map(|id| copy(store, id, sender));
             let (trees, mut children) = (trees.collect::<io::Result<_>>()?, store.node(&node)?.children);
             children[1] = sender.node(&[], trees)?;
             let children = children.iter().map(|id| copy(store, id, sender)).collect::<io::Result<_>>()?;
