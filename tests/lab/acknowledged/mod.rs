@@ -58,14 +58,14 @@ impl Scene {
 
     /// The owner and its standby, once the container is protected and does not move.
     fn sites(&self) -> Result<[&Node; 2]> {
-        self.mesh.until("the database is protected", LONG, |mesh| {
-            let line = mesh.node(4).line(self.database.recipe.name)?;
+        self.mesh.until("the database is protected", LONG, |_| {
+            let line = self.mesh.node(4).line(self.database.recipe.name)?;
             let protection = &line["protection"];
             ensure!(
                 protection["protected"] == true && protection["problem"].is_null() && line["offer"].is_null(),
                 "{line}"
             );
-            let site = |name: &serde_json::Value| mesh.named(name.as_str().unwrap_or_default());
+            let site = |name: &serde_json::Value| self.mesh.named(name.as_str().unwrap_or_default());
             Ok([site(&line["owner_name"])?, site(&protection["standby_name"])?])
         })
     }

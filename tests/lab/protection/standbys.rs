@@ -88,6 +88,22 @@ fn a_container_is_taken_over_after_ten_moves_between_two_checkpoints() -> Result
 }
 
 #[test]
+fn a_move_to_the_standby_sends_only_what_that_lacks() -> Result<()> {
+    let mesh = runc_mesh(4)?;
+    let scene = Scene::new(&mesh, &Load { layer_mb: 64, ..private(64) }, RARELY)?;
+    let written = scene.write()?;
+    let received = || -> Result<u64> {
+        let devices = scene.standby.site().shell("grep eth0: /proc/net/dev")?;
+        Ok(devices.split_whitespace().nth(1).context("no count")?.parse()?)
+    };
+    let before = received()?;
+    mesh.moves(NAME, &scene.owner.name, &scene.standby.name)?;
+    let bytes = received()? - before;
+    ensure!(bytes < 16 << 20, "{bytes} bytes have crossed the link");
+    scene.continues_from(&written)
+}
+
+#[test]
 fn a_drained_standby_keeps_its_copy_and_takes_over_until_the_next_has_one() -> Result<()> {
     let mesh = runc_mesh(4)?;
     let scene = Scene::new(&mesh, &private(32), RARELY)?;

@@ -245,6 +245,13 @@ impl SavedMemory {
         }
         Ok(Self { store, regions: Arc::new(regions) })
     }
+
+    /// The content of each different page, up to the first that cannot be read.
+    pub(crate) fn contents(&self) -> impl Iterator<Item = Vec<u8>> {
+        let mut seen = std::collections::HashSet::new();
+        let different = self.regions.values().flatten().filter(move |id| seen.insert(**id));
+        different.map_while(|id| self.store.data(id).ok().filter(|page| page.len() == page_bytes()))
+    }
 }
 
 impl pages::Store for SavedMemory {

@@ -1,7 +1,8 @@
-//! Keeps the contents of a container's files in memory, by chunk hash, so that a later session need not request them.
+//! Has the contents of a container's files by chunk hash, in memory or in a standby's store, so that a session need not request them.
 //!
 //! Invariant: the cache is only a hint. The receiver checks each chunk against the source's tree before it writes it.
 
+use std::borrow::Cow;
 use std::collections::HashMap;
 use std::ffi::OsStr;
 use std::fs::{self, File};
@@ -9,13 +10,15 @@ use std::io;
 use std::ops::Range;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Instant;
 
+use godwit_pack::{Id, Store};
 use godwit_protocol::Hash;
 
-use crate::files;
 use crate::path::LayerPath;
 use crate::tree::CELL;
+use crate::{SessionError, files, saved};
 
 /// The memory that a chunk's entry in the index takes, with the table's spare room.
 const ENTRY_BYTES: u64 = 128;
@@ -26,6 +29,8 @@ pub struct ChunkCache {
     /// One allocation, so that the system gets all of it back.
     content: Vec<u8>,
     index: HashMap<Hash, Range<usize>>,
+    /// A store, with the node of each chunk.
+    saved: Option<(Arc<Store>, HashMap<Hash, Id>)>,
 }
 
 impl std::fmt::Debug for ChunkCache {
@@ -56,14 +61,27 @@ impl ChunkCache {
         cache
     }
 
+    /// The chunks of these saved trees.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn of_saved(store: Arc<Store>, trees: &[Id]) -> Result<Self, SessionError> {
+        let mut nodes = HashMap::new();
+        trees.iter().try_for_each(|tree| saved::read_entries(&store, tree).map(|(_, its)| nodes.extend(its)))?;
+        Ok(Self { saved: Some((store, nodes)), ..Self::default() })
+    }
+
     /// The memory that it takes.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         self.content.len() as u64 + self.index.len() as u64 * ENTRY_BYTES
     }
 
-    pub(crate) fn get(&self, hash: &Hash) -> Option<&[u8]> {
-        self.content.get(self.index.get(hash)?.clone())
+    pub(crate) fn get(&self, hash: &Hash) -> Option<Cow<'_, [u8]>> {
+        match &self.saved {
+            Some((store, nodes)) => saved::read_chunk(store, nodes.get(hash)?).ok().map(Cow::Owned),
+            None => self.content.get(self.index.get(hash)?.clone()).map(Cow::Borrowed),
+        }
     }
 
     fn add_tree(&mut self, root: &Path, bounds: Bounds) -> io::Result<()> {
@@ -106,7 +124,6 @@ impl ChunkCache {
 #[cfg(test)]
 mod tests {
     use std::os::unix::net::UnixStream;
-    use std::sync::Arc;
     use std::time::Duration;
 
     use super::*;

@@ -273,7 +273,7 @@ impl Receiver {
             let content = self.told.at(&location.path).and_then(|entry| entry.kind.content());
             let length = content.map(|content| content.cell_length(location.cell));
             let is_filled = match cache.get(&lack.hash) {
-                Some(bytes) if Some(bytes.len()) == length => self.stage.fill(&lack, bytes, false)?,
+                Some(bytes) if Some(bytes.len()) == length => self.stage.fill(&lack, &bytes, false)?,
                 _ => false,
             };
             if !is_filled {

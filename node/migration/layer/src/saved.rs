@@ -161,23 +161,7 @@ pub fn saved_changes(
     form: Form,
     mut write: impl Write,
 ) -> Result<(), SessionError> {
-    let (mut entries, mut nodes, mut weight) = (Vec::new(), HashMap::new(), 0);
-    for entry in store.node(id)?.children {
-        let node = store.node(&entry)?;
-        let mut entry: Entry = decode(&node.label)?;
-        if let Kind::File(content) = &mut entry.kind {
-            for chunk in node.children {
-                let hash = Hash(store.node(&chunk)?.label.try_into().map_err(|_| corrupt("a chunk without a hash"))?);
-                content.chunks.push(hash);
-                nodes.insert(hash, chunk);
-            }
-        }
-        weight += entry.weight();
-        if weight > WEIGHT_MAX {
-            return Err(corrupt("its tree is too large").into());
-        }
-        entries.push(entry);
-    }
+    let (entries, nodes) = read_entries(store, id)?;
     let mut tree = apply(&Tree::default(), &[], entries)?;
     logged.map_or(Ok(()), |logged| logged.apply(&mut tree))?;
     tree.check(&Tree::default(), form, &Limits::default())?;
@@ -202,7 +186,29 @@ pub fn saved_changes(
     Ok(write.flush()?)
 }
 
-fn read_chunk(store: &Store, node: &Id) -> io::Result<Vec<u8>> {
+/// The entries of a saved tree, and the node of each chunk.
+pub(crate) fn read_entries(store: &Store, id: &Id) -> Result<(Vec<Entry>, HashMap<Hash, Id>), SessionError> {
+    let (mut entries, mut nodes, mut weight) = (Vec::new(), HashMap::new(), 0);
+    for entry in store.node(id)?.children {
+        let node = store.node(&entry)?;
+        let mut entry: Entry = decode(&node.label)?;
+        if let Kind::File(content) = &mut entry.kind {
+            for chunk in node.children {
+                let hash = Hash(store.node(&chunk)?.label.try_into().map_err(|_| corrupt("a chunk without a hash"))?);
+                content.chunks.push(hash);
+                nodes.insert(hash, chunk);
+            }
+        }
+        weight += entry.weight();
+        if weight > WEIGHT_MAX {
+            return Err(corrupt("its tree is too large").into());
+        }
+        entries.push(entry);
+    }
+    Ok((entries, nodes))
+}
+
+pub(crate) fn read_chunk(store: &Store, node: &Id) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     for piece in store.node(node)?.children {
         bytes.extend(store.data(&piece)?);

@@ -135,13 +135,25 @@ impl Store {
         if length > committed {
             pack.set_len(committed)?;
         }
-        let start = if head.generation.is_some() { 0 } else { HEADER };
         if head.generation.is_none() && Header::read(&pack)?.is_some_and(|header| header.newest != header.synced) {
             // A commit was interrupted, and what was read of it may be only in the page cache.
             pack.sync_data().and_then(|()| File::open(directory)?.sync_all())?;
             Header::synced(&head.place).write(&pack)?;
         }
-        let store = Self {
+        let store = Self::at(directory, head, pack)?;
+        store.remove_other_packs().map(|()| store)
+    }
+
+    /// The last complete checkpoint of a store that may be receiving. Only to be read, which fails if a compaction came between.
+    pub fn snapshot(directory: &Path) -> io::Result<Self> {
+        let head = Head::read(directory)?.ok_or(io::ErrorKind::NotFound)?;
+        let pack = File::open(directory.join(head.pack()))?;
+        Self::at(directory, head, pack)
+    }
+
+    fn at(directory: &Path, head: Head, pack: File) -> io::Result<Self> {
+        let (start, committed) = (if head.generation.is_some() { 0 } else { HEADER }, head.place.end);
+        Ok(Self {
             directory: directory.to_owned(),
             index: read_index(&pack, start, committed)?,
             head,
@@ -151,8 +163,7 @@ impl Store {
             live: 0,
             sizes: Mutex::default(),
             is_renewal: |_, _| false,
-        };
-        store.remove_other_packs().map(|()| store)
+        })
     }
 
     /// Writes nothing for a checkpoint with the stored root, if `is_renewal` accepts the stored statement in place of the new one.

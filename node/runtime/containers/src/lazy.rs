@@ -61,7 +61,7 @@ pub struct LazyRuntime {
     connected: Notify,
     /// What was asked for while there was no engine to make the network that routes lead to.
     next_hops: Mutex<BTreeMap<Address, NextHop>>,
-    warm: WarmStore,
+    pub warm: WarmStore,
     gate: Option<Gate>,
     pub projects: ProjectLookup,
     pub image_book: ImageBook,

@@ -11,6 +11,7 @@ use super::{Error, shared_memory};
 use crate::dirty::ranges::bytes as bytes_of;
 use crate::dirty::{Phase, Tree, read_pages};
 use crate::pages::{bytes, page_bytes, page_size, zero_page};
+use crate::saved::SavedMemory;
 
 /// The most pages in one read of a task's memory.
 const READ_PAGES: u64 = 64;
@@ -50,6 +51,19 @@ impl WarmPages {
             }
         }
         Ok(Self(arena))
+    }
+
+    /// Copies the pages of a standby's checkpoint. Stops early at `most` bytes or at the deadline.
+    #[must_use]
+    pub fn of_saved(memory: &SavedMemory, most: u64, deadline: Instant) -> Self {
+        let mut arena = Arena::new(most);
+        for (count, page) in (0..).zip(memory.contents().filter(|page| page != zero_page())) {
+            if arena.held() + page_size() > most || Instant::now() >= deadline {
+                break;
+            }
+            arena.put(warm_page(count), &page);
+        }
+        Self(arena)
     }
 
     /// The resident size of the pages in bytes.

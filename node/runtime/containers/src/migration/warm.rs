@@ -4,20 +4,41 @@
 //! can read them, and they end with the process.
 
 use std::collections::BTreeMap;
+use std::io;
+use std::path::Path;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use godwit_checkpoint::precopy::WarmPages;
+use godwit_checkpoint::saved::SavedMemory;
 use godwit_layer::ChunkCache;
+use godwit_os::deadline::scaled;
+use godwit_pack::Store;
 use godwit_protocol::capacity::Share;
 use godwit_protocol::policy::warm::{self, Purpose, WarmCopy, WarmLimits};
 use godwit_protocol::{Bytes, ContainerId, PerMille, Time};
 use parking_lot::Mutex;
 
+use super::saved::member_nodes;
+use crate::ErrorKind;
 use crate::logs::known::KnownLog;
+
+/// The longest time for reading a checkpoint's pages: a few GB. The source sends the rest.
+const READING_PAGES: Duration = Duration::from_secs(5);
 
 /// The warm copies of a site. Clones are the same store. It keeps nothing before its first [measurement](Self::discount).
 #[derive(Clone, Debug, Default)]
 pub struct WarmStore(Arc<Mutex<Inner>>);
+
+/// The result of [`WarmStore::lend_checkpoint`].
+pub struct Loan(WarmStore, Vec<ContainerId>);
+
+impl Drop for Loan {
+    fn drop(&mut self) {
+        let lent = Vec::from_iter(self.1.iter().map(|member| self.0.0.lock().lent.remove(member)));
+        drop(lent);
+    }
+}
 
 /// The size of a [`WarmStore`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,6 +57,8 @@ struct Inner {
     /// The site's memory at the last measurement, warm copies included.
     measured: Share<Bytes>,
     entries: BTreeMap<ContainerId, Entry>,
+    /// The checkpoints that this site has as the standby of containers that are arriving. They precede the warm copies.
+    lent: BTreeMap<ContainerId, Entry>,
 }
 
 /// The parts of one warm copy, each with the time at which it was kept.
@@ -93,11 +116,39 @@ impl WarmStore {
         self.0.lock().entries.get(&container)?.log.as_ref().map(|(_, log)| Arc::clone(log))
     }
 
+    /// Offers the files and memory of the checkpoint in a standby's store to the arrival of its members, until the result is dropped.
+    /// Its pages take memory that the arrival needs anyway, and so count for no budget. Blocks.
+    ///
+    /// # Errors
+    /// If the store has no checkpoint, or cannot be read.
+    pub fn lend_checkpoint(&self, now: Time, store: &Path, members: &[ContainerId]) -> Result<Loan, ErrorKind> {
+        let (store, loan) = (Store::snapshot(store).map_err(ErrorKind::Pack)?, Loan(self.clone(), members.to_vec()));
+        let (store, deadline) = (Arc::new(store), Instant::now() + scaled(READING_PAGES));
+        let nodes = member_nodes(&store).and_then(|nodes| nodes.iter().map(|id| store.node(id)).collect());
+        let nodes: Vec<_> = nodes.map_err(ErrorKind::Pack)?;
+        let trees = nodes.iter().filter_map(|node| node.children.get(1)).map(|id| Ok(store.node(id)?.children));
+        let trees = trees.collect::<io::Result<Vec<_>>>().map_err(ErrorKind::Pack)?;
+        let files = Arc::new(ChunkCache::of_saved(Arc::clone(&store), &trees.concat())?);
+        let Share { total, used, .. } = self.0.lock().measured;
+        let mut room = total.minus(used).0 / 2;
+        for (member, node) in members.iter().zip(&nodes) {
+            let memory = node.children.get(3).and_then(|id| SavedMemory::open(Arc::clone(&store), id, total.0).ok());
+            let pages = memory.map(|memory| (now, WarmPages::of_saved(&memory, room, deadline)));
+            room = room.saturating_sub(pages.as_ref().map_or(0, |(_, pages)| pages.bytes()));
+            self.0
+                .lock()
+                .lent
+                .insert(*member, Entry { pages, files: Some((now, Arc::clone(&files))), ..Entry::default() });
+        }
+        Ok(loan)
+    }
+
     /// Takes a container's pages out, for a pre-copy.
     #[must_use]
     pub fn take_pages(&self, container: ContainerId) -> Option<WarmPages> {
         let mut inner = self.0.lock();
-        let (_, pages) = inner.entries.get_mut(&container)?.pages.take()?;
+        let lent = inner.lent.get_mut(&container).and_then(|entry| entry.pages.take());
+        let (_, pages) = lent.or_else(|| inner.entries.get_mut(&container)?.pages.take())?;
         inner.entries.retain(|_, entry| entry.kept().is_some());
         Some(pages)
     }
@@ -105,7 +156,8 @@ impl WarmStore {
     /// The contents of a container's files.
     #[must_use]
     pub fn files(&self, container: ContainerId) -> Option<Arc<ChunkCache>> {
-        self.0.lock().entries.get(&container)?.files.as_ref().map(|(_, files)| Arc::clone(files))
+        let inner = self.0.lock();
+        inner.lent.get(&container).or(inner.entries.get(&container))?.files.as_ref().map(|(_, files)| Arc::clone(files))
     }
 
     /// Drops the copies that [`warm::evict`] names. `memory` is discounted, and includes reservations.
@@ -189,8 +241,6 @@ impl Entry {
 
 #[cfg(test)]
 mod tests {
-    use std::time::{Duration, Instant};
-
     use godwit_protocol::Millis;
 
     use super::*;

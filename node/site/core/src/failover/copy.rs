@@ -247,7 +247,8 @@ impl Protector {
         let (resumes, is_paused) =
             (order.recovery.copies_memory(), members.iter().any(|id| self.context.disk.is_paused(id)));
         session.without_dumps.take_if(|(until, _)| *until <= Instant::now());
-        let is_syncing = !session.is_last && session.cut.as_ref().is_some_and(Cut::is_syncing);
+        // No reply that follows a sync passes after the exit, so the memory of the last checkpoint stays of use.
+        let is_syncing = !self.is_exiting.load(Ordering::Relaxed) && session.cut.as_ref().is_some_and(Cut::is_syncing);
         let (with_memory, began) =
             (resumes && !is_paused && !is_syncing && session.without_dumps.is_none(), Instant::now());
         let error = match save(with_memory).await {

@@ -44,6 +44,7 @@ impl FailoverHost {
     pub fn begin_farewell(&self, core: &mut LoopCore, is_for_good: bool) -> Option<Farewell> {
         core.enqueue_failover(if is_for_good { Input::Stopping } else { Input::Restarting(RESTART_LEASE) });
         self.protector.is_stopping.store(is_for_good, Ordering::Relaxed);
+        self.protector.is_exiting.store(true, Ordering::Relaxed);
         self.protector.first_copies.admit_all();
         let has_leases = !self.protector.leases.borrow().is_empty();
         has_leases.then(|| Farewell { began: Instant::now(), is_for_good })

@@ -101,6 +101,7 @@ impl Guard {
                     protector.context.runtime.fence(*member, Deadline::default()).await?;
                 }
                 protector.prepare_gate(self.gate.as_deref(), &self.members).await?;
+                permit._lock = protector.lend_checkpoint(self.members.clone()).await;
             }
             Action::Prepare { .. } => {
                 for member in &self.members {

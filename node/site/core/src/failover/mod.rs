@@ -116,6 +116,8 @@ pub struct Protector {
     starts: Mutex<Vec<(ContainerId, Weak<()>)>>,
     /// Whether the site stops for good, and so opens no fence again.
     is_stopping: AtomicBool,
+    /// Whether the daemon is about to exit, for good or not.
+    is_exiting: AtomicBool,
     /// The time at which each container first failed to start from its own files.
     failed_starts: Mutex<BTreeMap<ContainerId, Instant>>,
 }
@@ -187,6 +189,7 @@ impl FailoverHost {
             first_copies,
             starts,
             is_stopping: AtomicBool::new(false),
+            is_exiting: AtomicBool::new(false),
             failed_starts: Mutex::default(),
         });
         protector.serve_owners();

@@ -15,6 +15,7 @@ use godwit_ledger::block::Height;
 use godwit_ledger::failover::Input;
 use godwit_ledger::state::State;
 use godwit_net::{Protocol, Transfer};
+use godwit_options::clock::now;
 use godwit_os::deadline::scaled;
 use godwit_pack::{Head, Id, LogReader, Store};
 use godwit_protocol::protection::{Checkpoint, Content};
@@ -170,6 +171,14 @@ impl Protector {
             tokio::spawn(Arc::clone(&self).recheck(container));
         }
         ended?
+    }
+
+    /// Has the arrival of a group take what it can from this site's checkpoint of it, until the result is dropped.
+    pub(super) async fn lend_checkpoint(&self, members: Vec<ContainerId>) -> Option<Box<dyn Send>> {
+        let (store, warm) =
+            (Some(self.path(STANDBY, members[0])).filter(|store| store.exists())?, self.context.runtime.warm.clone());
+        let lent = spawn_blocking(move || warm.lend_checkpoint(now(), &store, &members)).await.ok()?;
+        Some(Box::new(lent.inspect_err(|cause| debug!(%cause, "standby.not_reused")).ok()?))
     }
 
     /// Whether neither a store nor the engine has a container's image.
