@@ -67,6 +67,8 @@ marks! {
     // Acknowledged writes.
     /// A reply has waited so long for a standby that its owner goes on without it.
     ReplyStalled = "reply-stalled",
+    /// The source of a move to the standby keeps its own files as that container's checkpoint.
+    RolesSwapped = "roles-swapped",
     /// A standby that is in step takes over.
     TakenOverInStep = "taken-over-in-step",
 

@@ -131,7 +131,7 @@ fn a_stranger_takes_and_blocks_nothing_on_a_sample_of_seeds() {
 fn no_acknowledged_write_is_lost_on_a_sample_of_seeds() {
     // These seeds have containers without and with groups and updates.
     let total = all(WRITE_SEEDS + 492, 16, Plan::drawn);
-    for mark in [Mark::ReplyStalled, Mark::TakenOverInStep] {
+    for mark in [Mark::ReplyStalled, Mark::RolesSwapped, Mark::TakenOverInStep] {
         assert!(total.marks.count(mark) > 0, "{} was never reached", mark.name());
     }
 }

@@ -78,7 +78,10 @@ const NONE: &[(&str, &str)] = &[
         "find /sys/fs/cgroup -name freezer.state -exec grep -l FROZEN {} + 2>/dev/null
          find /sys/fs/cgroup -name cgroup.freeze -exec grep -l 1 {} + 2>/dev/null",
     ),
-    ("mounts of godwit", "awk '$2 ~ \"^/(var/lib|run)/godwit/\" && $2 !~ \"/rootfs$\" { print $2 }' /proc/mounts"),
+    (
+        "mounts of godwit",
+        "awk '$2 ~ \"^/(var/lib|run)/godwit/\" && $2 !~ \"/(rootfs|sync-counts)$\" { print $2 }' /proc/mounts",
+    ),
     (
         "processes of handoffs",
         "ps -eo pid=,args= | grep -E ' (/proc/self/exe (hold-dump|guard-pages|allocate-pages)|[^ ]*criu |[^ ]*godwit-runtime |[^ =]*runc )' | grep -v -e grep -e ' conmon '",
@@ -90,7 +93,8 @@ const NONE: &[(&str, &str)] = &[
         ! -path /run/godwit/members ! -path /run/godwit/networks ! -path /run/godwit/owed ! -path '/run/godwit/devices*' \
         ! -path /run/godwit/exec ! -path /run/godwit/fences ! -path /run/godwit/recovering ! -path '/run/godwit/needs*' \
         ! -path '/run/godwit/endpoints*' ! -path '/run/godwit/exposed*' ! -path '/run/godwit/baselines*' ! -path /run/godwit/boot ! -path /run/godwit/running \
-        ! -path '/run/godwit/released*' ! -path /run/godwit/return-paths ! -path /run/godwit/ports.json ! -path /run/godwit/relay.sock 2>/dev/null | head -n 5",
+        ! -path '/run/godwit/released*' ! -path /run/godwit/return-paths ! -path /run/godwit/ports.json ! -path /run/godwit/relay.sock \
+        \\( -name 'filter-*' -o ! -path '/run/godwit/sync-counts*' \\) 2>/dev/null | head -n 5",
     ),
     (
         // Behind each way into the tunnel lies one, for when that is gone.

@@ -119,6 +119,7 @@ impl Work {
         container.last_done = Some(done.offer);
         let owner = container.owner;
         self.events.push(Event::Closed { offer: done.offer, done: *done });
+        self.swap_roles(auction.body.container, auction.source);
         for member in self.state.group_members(&auction.body.container) {
             self.adopt_arrival(owner, member);
         }

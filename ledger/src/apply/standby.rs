@@ -206,7 +206,7 @@ impl Work {
         protected.auction.as_ref().filter(|auction| auction.round == round).ok_or(Refusal::BiddingOver)
     }
 
-    fn change_protected(&mut self, id: &ContainerId) -> &mut Protected {
+    pub(super) fn change_protected(&mut self, id: &ContainerId) -> &mut Protected {
         self.state.extensions.failover.protected.modify(id).expect("its protection was checked")
     }
 }

@@ -32,7 +32,7 @@ const HEAD_START: Millis = Millis(2_000);
 /// their cost does not grow with the rate of blocks.
 const OWNERS_PER_MS: u64 = 8;
 
-type Copies = BTreeMap<ContainerId, Signed<Checkpoint>>;
+pub(super) type Copies = BTreeMap<ContainerId, Signed<Checkpoint>>;
 
 #[derive(Debug, Default)]
 pub(super) struct Claims {

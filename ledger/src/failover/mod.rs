@@ -332,7 +332,7 @@ impl Failover {
         self.lessee.refute(&mut step);
         self.grantor.review(&mut step);
         self.owner.review(&mut step, &self.recoveries);
-        self.recoveries.review(&mut step, &self.owner);
+        self.recoveries.review(&mut step, &self.owner, &self.standbys.copies);
         self.standbys.review(&mut step);
         self.claims.review(&mut step, &self.standbys.copies);
         let (effects, room) = (std::mem::take(&mut step.effects), self.standbys.room(&step));

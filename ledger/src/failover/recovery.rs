@@ -14,6 +14,7 @@ use godwit_protocol::record::recovery::{Explanation, PassCause, PassOn, Recovere
 use godwit_protocol::{ContainerId, Epoch, Millis, RecordId, SiteId, Time};
 
 use super::attempts::Attempts;
+use super::claims::Copies;
 use super::owner::{Owner, SOON};
 use super::{Effect, Now, Step};
 use crate::state::{Holder, State, Tried};
@@ -178,9 +179,9 @@ impl Recoveries {
         }
     }
 
-    pub fn review(&mut self, step: &mut Step<'_>, owner: &Owner) {
+    pub fn review(&mut self, step: &mut Step<'_>, owner: &Owner, copies: &Copies) {
         self.announce(step);
-        self.bring_up(step, owner);
+        self.bring_up(step, owner, copies);
         self.evict(step);
     }
 
@@ -197,9 +198,10 @@ impl Recoveries {
         });
     }
 
-    fn bring_up(&mut self, step: &mut Step<'_>, owner: &Owner) {
+    fn bring_up(&mut self, step: &mut Step<'_>, owner: &Owner, copies: &Copies) {
         let (state, me, Now { wall, uptime: now }) = (step.state, step.me, step.now);
-        let wanted = |id: &ContainerId| match next_order(state, me, *id) {
+        let wanted = |id: &ContainerId| match next_order(state, me, *id).map(|order| at_once(state, me, order, copies))
+        {
             Some(order) if awaits_checkpoint(state, wall, &order) => None,
             Some(order) => self.current_verdict(state, id).is_none().then_some((*id, Effect::Recover(order))),
             None if state.container(id)?.owner != me => None,
@@ -296,6 +298,14 @@ fn next_order(state: &State, me: SiteId, container: ContainerId) -> Option<Recov
         may_restart: has_no_memory || is_last_resort,
         has_fence: true,
     })
+}
+
+/// Lets a checkpoint without memory restart at the first attempt, unless another copy may have the memory.
+fn at_once(state: &State, me: SiteId, order: RecoveryOrder, copies: &Copies) -> RecoveryOrder {
+    let id = &order.container;
+    let has_only_files = !order.is_own_copy && copies.get(id).is_some_and(|copy| copy.body.content == Content::Files);
+    let is_last = has_only_files && !has_other_copy(state, me, id, |tried| tried == Tried::Nothing);
+    RecoveryOrder { may_restart: order.may_restart || is_last, ..order }
 }
 
 /// Whether the container could pass to another copy than the present one, among those that `counts` accepts by their failures.

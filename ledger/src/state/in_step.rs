@@ -52,6 +52,16 @@ impl State {
         self.in_step(id).is_some_and(|entry| entry.standby.is_none()) && self.holders(id).iter().any(is_kept)
     }
 
+    /// The term and the epoch for the checkpoint of its own files, if a site is the standby because it has moved the container there.
+    #[must_use]
+    pub fn swapped_role(&self, site: &SiteId, id: &ContainerId) -> Option<(Height, Epoch)> {
+        let standby = self.standby(id).filter(|standby| standby.site == *site && self.keeps_writes(id))?;
+        match standby.former_owners[..] {
+            [(epoch, former)] if former == *site => Some((standby.term, epoch)),
+            _ => None,
+        }
+    }
+
     /// The site that is in step, while it keeps its checkpoint and does not own the container.
     #[must_use]
     pub fn standby_in_step(&self, id: &ContainerId) -> Option<SiteId> {

@@ -63,6 +63,9 @@ impl World {
             }
             return Ok(());
         }
+        if asked.task.action == Action::Release && matches!(before, Some(Copy::Frozen { .. })) {
+            self.keep_departed(at, container)?;
+        }
         let needs_room =
             matches!(asked.task.action, Action::Prepare { .. } | Action::Freeze { .. } | Action::Fetch { .. });
         let fails = self.dice.chance(self.faults.task)

@@ -292,6 +292,6 @@ impl World {
     }
 }
 
-fn root_of(container: ContainerId, count: u64) -> Hash {
+pub(super) fn root_of(container: ContainerId, count: u64) -> Hash {
     Hash::of_parts("checkpoint", &[&container.0, &count.to_le_bytes()])
 }

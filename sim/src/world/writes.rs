@@ -9,6 +9,7 @@ use godwit_protocol::container::Kind;
 use godwit_protocol::protection::{Checkpoint, Content};
 use godwit_protocol::{ContainerId, Millis, Signed, SiteId, Time};
 
+use super::failover::root_of;
 use super::{Step, World};
 use crate::check::Violation;
 use crate::engine::Copy;
@@ -58,6 +59,25 @@ impl World {
     pub(super) fn carry_writes(&mut self, source: usize, at: usize, container: ContainerId) {
         let waiting = self.writes.waiting.get(&(source, container)).cloned().unwrap_or_default();
         self.replace_files(at, container, self.writes.files(source, container), waiting);
+    }
+
+    /// A source that has swapped roles with its standby stores its own files, unless that fails or the new owner was faster.
+    pub(super) fn keep_departed(&mut self, at: usize, container: ContainerId) -> Result<(), Violation> {
+        let host = &self.hosts[at];
+        let Some(state) = host.process.as_ref().map(|process| process.replica.state()) else { return Ok(()) };
+        let Some((term, epoch)) = state.swapped_role(&host.id, &container) else { return Ok(()) };
+        if host.protection.copies.contains_key(&container) || host.is_full || self.dice.chance(self.faults.task) {
+            return Ok(());
+        }
+        let sequence = u64::from(state.revision_of_copy(&container, Some(term)));
+        let (taken, content, root) = (host.clock(self.now), Content::Files, root_of(container, 0));
+        let body = Checkpoint { container, epoch, term, sequence, lease_membership: 0, taken, content, root };
+        let signed = Signed::sign(&self.mesh, &host.key, body).expect("small").into_signed();
+        self.writes.store(at, container, &self.writes.files(at, container));
+        self.hosts[at].protection.copies.insert(container, (signed.clone(), 0));
+        self.hosts[at].protection.taken.insert(container, self.now);
+        self.mark(Mark::RolesSwapped);
+        self.failover(at, failover::Input::Stored(signed))
     }
 
     pub(super) fn restore_writes(&mut self, at: usize, container: ContainerId) {

@@ -127,7 +127,7 @@ impl Scene {
             let [owner, standby] = this.sites()?;
             let mut target = this.mesh.bystander(&[owner, standby]);
             if matches!(victim, Victim::Source | Victim::Target) {
-                target = if delay.as_millis() % 2 == 0 { standby } else { target };
+                target = if delay.as_millis().is_multiple_of(2) { standby } else { target };
                 let events = this.mesh.events(owner)?;
                 this.mesh.offer(owner, name, Some(&target.name))?;
                 // The cuts spread from the freeze to the first checkpoint at the target.
@@ -251,7 +251,8 @@ fn a_database_keeps_its_writes_after_a_restart_of_either_daemon_and_a_move() -> 
     let mut scene = Scene::new(&SQLITE, "restart")?;
     let restart = |site: &Node| site.stop().and_then(|()| site.start());
     let mesh = Mesh { nodes: scene.mesh.nodes.clone() };
-    let faults: [(&str, &dyn Fn(&Node, &Node) -> Result<()>); _] = [
+    type Disturbance<'a> = &'a dyn Fn(&Node, &Node) -> Result<()>;
+    let faults: [(&str, Disturbance); _] = [
         ("a restart of the owner", &|owner, _| restart(owner)),
         ("a restart of the standby", &|_, standby| restart(standby)),
         ("a move", &|owner, standby| {

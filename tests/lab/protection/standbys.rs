@@ -104,6 +104,23 @@ fn a_move_to_the_standby_sends_only_what_that_lacks() -> Result<()> {
 }
 
 #[test]
+fn the_source_of_a_move_to_the_standby_takes_over_with_its_own_files() -> Result<()> {
+    let mesh = runc_mesh(4)?;
+    let scene = Scene::new(&mesh, &Load { layer_mb: 64, ..private(64) }, RARELY)?;
+    // The memory of the new owner's first checkpoint would take minutes.
+    scene.owner.throttle(THIN)?;
+    mesh.moves(NAME, &scene.owner.name, &scene.standby.name)?;
+    let protection = mesh.until("the source has a copy", LONG, |_| {
+        let protection = scene.owner.line(NAME)?["protection"].clone();
+        ensure!(protection["copy"] == "files", "{protection}");
+        Ok(protection)
+    })?;
+    ensure!(protection["copy_site_name"] == scene.owner.name && protection["in_step"] == true, "{protection}");
+    scene.standby.power_off()?;
+    mesh.taken_over(&scene.owner, NAME).map(drop)
+}
+
+#[test]
 fn a_drained_standby_keeps_its_copy_and_takes_over_until_the_next_has_one() -> Result<()> {
     let mesh = runc_mesh(4)?;
     let scene = Scene::new(&mesh, &private(32), RARELY)?;

@@ -1,18 +1,18 @@
 //! Rules 6: only the standby that is in step takes over.
 
-use godwit_protocol::protection::{Protection, Recovery};
+use godwit_protocol::protection::{Checkpoint, Protection, Recovery};
 use godwit_protocol::record::amendment::MeshChange;
 use godwit_protocol::record::failover::FailoverChange::{self, Suspect};
 use godwit_protocol::record::failover::{CopyStatus, Currency};
 use godwit_protocol::record::recovery::{PassCause, RecoveryOutcome};
-use godwit_protocol::{Message, Millis};
+use godwit_protocol::{Message, Millis, Signed};
 
 use super::refuses;
 use super::succession::{confirm, epoch, pass_on, receive, recovered, take_over};
 use crate::refusal::Refusal;
 use crate::state::State;
 use crate::testing::failover::{checkpoint, protected_at, seek, standby_bid, takeover};
-use crate::testing::{Mesh, container, site};
+use crate::testing::{Mesh, container, done, site};
 
 fn status(mesh: &Mesh, currency: Currency) -> Message {
     let (container, follows) = (container(1), mesh.state.in_step(&container(1)).map(|entry| entry.since));
@@ -95,6 +95,23 @@ fn a_replaced_standby_stays_in_step_until_the_next_is() {
     mesh.say(0, in_step(&mesh));
     assert_eq!(mesh.state.standby_in_step(&id), Some(site(2)));
     assert!(!mesh.state.keeps_checkpoint(&site(1), &id));
+}
+
+#[test]
+fn the_source_of_a_move_to_the_standby_is_in_step_with_a_checkpoint_of_its_own_files() {
+    let mut mesh = protected_at(6);
+    let (id, earlier) = (container(1), checkpoint(&mesh, 0));
+    mesh.say(0, in_step(&mesh));
+    let offer = receive(&mut mesh, 0, 1);
+    mesh.say(1, done(offer));
+    assert_eq!(mesh.state.standby_in_step(&id), Some(site(0)));
+    assert!(!mesh.state.keeps_checkpoint(&site(1), &id));
+    assert_eq!(mesh.state.check_copy(&site(0), &earlier), Err(Refusal::StaleCheckpoint));
+    let (term, epoch) = mesh.state.swapped_role(&site(0), &id).unwrap();
+    assert_eq!(epoch, earlier.body.epoch);
+    let own = Signed { body: Checkpoint { term, ..earlier.body }, ..earlier };
+    assert_eq!(mesh.state.check_copy(&site(0), &own), Ok(()));
+    mesh.say(1, status(&mesh, Currency::StillInStep));
 }
 
 #[test]

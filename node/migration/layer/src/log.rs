@@ -40,8 +40,9 @@ const CHANGE: u8 = 1;
 /// The scans after which the container is to be paused for one more.
 const SCANS_MAX: u32 = 16;
 
-/// For so long after a sync a change of names counts as synced. SQLite commits by removing its journal, and syncs no directory.
-const NAMES_FOLLOW: Duration = Duration::from_secs(1);
+/// For so long after a sync has begun a change of names counts as synced. SQLite commits by removing its journal, and syncs no
+/// directory. A sync on a memory card may take seconds.
+const NAMES_FOLLOW: Duration = Duration::from_secs(10);
 
 /// The index of a tree's container in its checkpoint, and the tree's index in that container.
 pub type TreeId = [u16; 2];

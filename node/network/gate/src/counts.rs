@@ -2,18 +2,17 @@
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
+use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
-use std::{io, thread};
 
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
-use nix::sched::{CloneFlags, unshare};
 
 use crate::bpf::{self, Map, MapKey};
-use crate::{Key, programs};
+use crate::{Key, in_new_network, programs};
 
 // The kinds of the map's entries.
 /// For a network namespace's cookie, its gate.
@@ -44,12 +43,16 @@ type Tracepoint = &'static [&'static str];
 /// A direct write may be durable without a sync. `iomap_iter` also counts calls that write nothing, which only costs time.
 const DIRECT: Tracepoint = &["iomap_dio_rw_begin", "iomap_iter"];
 
-/// The tracepoints of each file system, by its magic number.
+/// The tracepoints of each file system, by its magic number. A removal or a rename may complete a commit after a slow sync, so
+/// the sync's end counts too, or else those two.
 const FILE_SYSTEMS: [(i64, &[Tracepoint]); 4] = [
-    (0xef53, &[&["ext4_sync_file_enter"], &["ext4_sync_fs"], DIRECT]),
-    (0x5846_5342, &[&["xfs_file_fsync"], &["xfs_dir_fsync"], &["xfs_fs_sync_fs"], DIRECT]),
+    (0xef53, &[&["ext4_sync_file_enter"], &["ext4_sync_file_exit"], &["ext4_sync_fs"], DIRECT]),
+    (
+        0x5846_5342,
+        &[&["xfs_file_fsync"], &["xfs_dir_fsync"], &["xfs_fs_sync_fs"], &["xfs_remove"], &["xfs_rename"], DIRECT],
+    ),
     (0x9123_683e, &[&["btrfs_sync_file_enter", "btrfs_sync_file"], &["btrfs_sync_fs"], DIRECT]),
-    (0xf2f5_2010, &[&["f2fs_sync_file_enter"], &["f2fs_sync_fs"], DIRECT]),
+    (0xf2f5_2010, &[&["f2fs_sync_file_enter"], &["f2fs_sync_file_exit"], &["f2fs_sync_fs"], DIRECT]),
 ];
 
 /// The counts of one site.
@@ -70,6 +73,14 @@ pub struct Reading {
     pub covered: u64,
     /// Whether they pass whatever the count is.
     pub is_open: bool,
+}
+
+impl Reading {
+    /// The count, if no sync waits to be covered.
+    #[must_use]
+    pub fn covered_count(&self) -> Option<u64> {
+        self.count.filter(|count| *count <= self.covered)
+    }
 }
 
 fn key(kind: u8, number: u64) -> MapKey {
@@ -122,8 +133,7 @@ impl Counts {
         let (_, tracepoints) = known.ok_or_else(|| io::Error::other("its file system has no known tracepoints"))?;
         let mut program = None;
         tracepoints.iter().try_for_each(|names| self.attach(names, &mut program))?;
-        let proof = thread::scope(|scope| scope.spawn(|| self.prove(directory)).join());
-        proof.unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
+        in_new_network(|| self.prove(directory))?;
         proven.insert(system);
         Ok(())
     }
@@ -141,12 +151,10 @@ impl Counts {
         bpf::pin(&link.ok_or_else(|| io::Error::other(format!("the kernel lacks the tracepoint {}", names[0])))??, &pin)
     }
 
-    /// Syncs and writes directly in a new network namespace, which this thread never leaves.
+    /// Syncs and writes directly, in a network namespace that has no gate yet.
     fn prove(&self, directory: &Path) -> io::Result<()> {
         const BLOCK: usize = 64 << 10;
-        // No container's key is even.
-        const SCRATCH: Key = Key(2);
-        unshare(CloneFlags::CLONE_NEWNET)?;
+        const SCRATCH: Key = Key::SCRATCH;
         let file = File::options().write(true).custom_flags(libc::O_TMPFILE | libc::O_DIRECT).open(directory)?;
         let buffer = vec![1; 2 * BLOCK];
         let block = &buffer[buffer.as_ptr().align_offset(BLOCK)..][..BLOCK];

@@ -17,12 +17,11 @@ mod queue;
 #[cfg(test)]
 mod tests;
 
-use std::fs;
-use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::{fs, io, thread};
 
 pub use counts::{Counts, Reading};
+use nix::sched::{CloneFlags, unshare};
 pub use queue::Queue;
 use serde::{Deserialize, Serialize};
 
@@ -34,6 +33,9 @@ pub const COUNTS: &str = "sync-counts";
 pub struct Key(u64);
 
 impl Key {
+    /// That of the proofs. No container's key is even.
+    const SCRATCH: Self = Self(2);
+
     /// The key for a hash of a container's id.
     #[must_use]
     pub fn from_hash(hash: [u8; 32]) -> Self {
@@ -91,6 +93,22 @@ impl Marker {
     }
 }
 
+/// Proves that the host can give a network namespace a gate, with these counts or without any.
+///
+/// # Errors
+/// Why it cannot.
+pub fn prove(counts: Option<&Counts>) -> io::Result<()> {
+    let counts = counts.map(|counts| counts.directory().to_owned());
+    let marker = Marker { gate: Key::SCRATCH, member: Key::SCRATCH, counts, is_checked: true };
+    in_new_network(|| Queue::bind().and_then(|_queue| marker.install())).and(marker.forget())
+}
+
+/// Runs a proof on a thread that has a network namespace of its own.
+fn in_new_network(proof: impl FnOnce() -> io::Result<()> + Send) -> io::Result<()> {
+    let inside = || unshare(CloneFlags::CLONE_NEWNET).map_err(io::Error::from).and_then(|()| proof());
+    thread::scope(|scope| scope.spawn(inside).join()).unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+}
+
 /// Removes the gate of this thread's network namespace.
 ///
 /// # Errors
@@ -105,17 +123,8 @@ fn set_rule(rule: Option<&str>) -> io::Result<()> {
     let added = rule.map(|rule| format!("-A POSTROUTING ! -o lo {rule}\n")).unwrap_or_default();
     let rules = format!("*mangle\n-F POSTROUTING\n{added}COMMIT\n");
     let has_ipv6 = Path::new("/proc/sys/net/ipv6").exists();
-    for program in ["iptables-restore"].into_iter().chain(has_ipv6.then_some("ip6tables-restore")) {
-        let failed = |why: String| io::Error::other(format!("{program}: {why}"));
-        let mut command = Command::new(program);
-        command.args(["--wait", "--noflush"]).stdin(Stdio::piped()).stderr(Stdio::piped());
-        let mut child = command.spawn().map_err(|error| failed(error.to_string()))?;
-        let written = child.stdin.take().map_or(Ok(()), |mut input| input.write_all(rules.as_bytes()));
-        let output = child.wait_with_output()?;
-        if !output.status.success() {
-            return Err(failed(String::from_utf8_lossy(&output.stderr).trim().to_owned()));
-        }
-        written?;
-    }
-    Ok(())
+    let mut programs = ["iptables-restore"].into_iter().chain(has_ipv6.then_some("ip6tables-restore"));
+    let set = programs.try_for_each(|program| godwit_os::pipe::feed(program, &["--wait", "--noflush"], &rules));
+    // Nobody would read the queue of one family's rule.
+    set.inspect_err(|_| drop(rule.map(|_| remove())))
 }

@@ -3,9 +3,9 @@
 use std::fs::File;
 use std::net::UdpSocket;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::process::Command;
 
 use nix::mount::{MsFlags, mount};
-use nix::sched::{CloneFlags, unshare};
 
 use super::*;
 
@@ -80,6 +80,16 @@ fn each_kind_of_sync_shuts_the_gate_although_no_daemon_runs() {
         }
         scene.counts.cover(GATE, 0, true).unwrap();
         assert!(scene.passes(), "an open gate");
+    });
+}
+
+#[test]
+fn a_proof_leaves_nothing_and_opens_no_gate() {
+    Scene::run(true, |scene| {
+        let pins = || fs::read_dir(scene.counts.directory()).unwrap().count();
+        let before = pins();
+        prove(Some(&scene.counts)).and_then(|()| prove(None)).unwrap();
+        assert_eq!((pins(), scene.passes()), (before, false));
     });
 }
 

@@ -6,12 +6,10 @@
 //!
 //! Invariant: a marker that cannot be read closes the fence.
 
-use std::fs;
-use std::io::{self, Write};
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
 use std::time::{SystemTime, UNIX_EPOCH};
+use std::{fs, io};
 
 use godwit_os::uptime_ms;
 use serde::{Deserialize, Serialize};
@@ -150,14 +148,7 @@ pub fn limit_arp(address: Ipv4Addr, deadline: Option<Deadline>) -> io::Result<()
 }
 
 pub(crate) fn nft(rules: &str) -> io::Result<()> {
-    let mut nft = Command::new("nft").args(["-f", "-"]).stdin(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
-    let written = nft.stdin.take().map_or(Ok(()), |mut input| input.write_all(rules.as_bytes()));
-    let output = nft.wait_with_output()?;
-    if output.status.success() {
-        written
-    } else {
-        Err(io::Error::other(format!("nft: {}", String::from_utf8_lossy(&output.stderr).trim())))
-    }
+    godwit_os::pipe::feed("nft", &["-f", "-"], rules)
 }
 
 /// The marker of the container with this handoff directory, `RUN/containers/ID`.

@@ -5,6 +5,7 @@ pub mod deadline;
 pub mod disk;
 pub mod file;
 pub mod namespace;
+pub mod pipe;
 pub mod race;
 pub mod text;
 

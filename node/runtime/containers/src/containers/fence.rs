@@ -41,6 +41,8 @@ pub(super) enum Rules {
     Fence,
     /// If it has a marker.
     Gate,
+    /// The same, with a marker that was just written.
+    NewGate,
     NoGate,
 }
 
@@ -134,7 +136,10 @@ impl Fences {
         let (marker, networks) = (self.marker(container), self.networks.lock().get(&container).cloned());
         let applied = in_namespace(thread, "net", move || match rules {
             Rules::Fence => fence::apply(&marker),
-            Rules::Gate => super::gate::apply(&fence::gate_marker(&marker), container, path, networks),
+            Rules::Gate | Rules::NewGate => {
+                let is_new = matches!(rules, Rules::NewGate);
+                super::gate::apply(&fence::gate_marker(&marker), is_new, container, path, networks)
+            }
             Rules::NoGate => godwit_gate::remove(),
         });
         let what = if matches!(rules, Rules::Fence) { "fence the container" } else { "change the container's gate" };

@@ -30,6 +30,7 @@ pub fn gate_key(container: &ContainerId) -> Key {
 /// Gives this thread's network namespace, which `path` names, the gate of a marker. Sends its queue unless that has a reader.
 pub(super) fn apply(
     marker: &Path,
+    is_new: bool,
     member: ContainerId,
     path: PathBuf,
     networks: Option<mpsc::UnboundedSender<GatedNetwork>>,
@@ -38,7 +39,7 @@ pub(super) fn apply(
     let Some(networks) = networks else { return marker.install() };
     let (queue, inode) = (Queue::bind()?, std::fs::metadata("/proc/thread-self/ns/net")?.ino());
     // Only the counts tell cheaply whether the rule is there.
-    if queue.is_some() || marker.counts.is_some() {
+    if is_new || queue.is_some() || marker.counts.is_some() {
         marker.install()?;
     }
     drop(networks.send(GatedNetwork { member, path, inode, queue }));
@@ -62,7 +63,8 @@ impl Containers {
             write_json(&path, &marker)?;
         }
         self.fences.networks.lock().insert(container, networks);
-        self.apply_in_namespace(container, Rules::Gate).await.map(|()| marker.is_checked)
+        let rules = if present.is_some() { Rules::Gate } else { Rules::NewGate };
+        self.apply_in_namespace(container, rules).await.map(|()| marker.is_checked)
     }
 
     /// Has the kernel count the syncs of a container's files, or else queue all its packets. False while some files have no place.

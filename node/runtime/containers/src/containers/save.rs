@@ -6,6 +6,7 @@
 
 mod files;
 mod idle;
+mod member;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -26,8 +27,8 @@ use godwit_options::clock::now;
 use godwit_options::error::chain;
 use godwit_pack::{Id, Sender, write_directory};
 use godwit_protocol::container::Kind;
-use godwit_protocol::machine::ProcessNeeds;
 use godwit_protocol::{ContainerId, Time};
+use member::SavedMember;
 use oci_spec::runtime::Spec as Bundle;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
@@ -39,8 +40,6 @@ use super::group::all;
 use super::hooks::HookTurn;
 use super::job::JobLogs;
 use super::kept_volumes::is_lasting;
-use super::needs::NeedsBook;
-use super::sleep::{Sleep, SleepCheckpoint};
 use super::{Config, Containers, config_files};
 use crate::blocking::{in_background, on_thread, side_by_side};
 use crate::disk::write_json;
@@ -51,7 +50,7 @@ use crate::migration::preflight;
 use crate::migration::process::Init;
 use crate::migration::saved::{GROUP, INFO, LastDump, Saved, SavedInfo, Saver, SaverState};
 use crate::migration::slept::SleepStart;
-use crate::{Deploy, ErrorKind, Spec, State};
+use crate::{Deploy, ErrorKind, State};
 
 /// CRIU's work directory, in a member's directory.
 const WORK: &str = "work";
@@ -100,8 +99,9 @@ impl Containers {
 
     async fn save_job(&self, leader: ContainerId, saver: &Saver, dir: PathBuf) -> Result<SaveJob, ErrorKind> {
         let containers = [&[leader][..], &saver.state().followers].concat();
-        let members = all(containers.iter().map(|id| self.member_to_save(*id, dir.join(id.to_string())))).await;
-        let mut members = members.map_err(|cause| match cause {
+        let has_departed = saver.state().has_departed;
+        let members = containers.iter().map(|id| self.member_to_save(*id, dir.join(id.to_string()), has_departed));
+        let mut members = all(members).await.map_err(|cause| match cause {
             ErrorKind::Absent if containers.len() > 1 => ErrorKind::Unsupported(
                 "the engine has lost a member of its group, which `godwit ps` shows: `godwit rm` that one".into(),
             ),
@@ -114,7 +114,8 @@ impl Containers {
         // A job may never run while it is copied, and a session keeps the trees that it has opened.
         let is_new = saver.state().members.iter().filter(|sent| !sent.trees.is_empty()).count() < members.len();
         for member in members.iter_mut().filter(|one| {
-            is_backup || is_new && (one.sleep.is_some() || one.spec.deploy.options.host.schedule.is_some())
+            let may_not_run = has_departed || one.sleep.is_some() || one.spec.deploy.options.host.schedule.is_some();
+            is_backup || is_new && may_not_run
         }) {
             member.found.upper = match self.engine.find_layer(&member.found).await {
                 Err(ErrorKind::Unsupported(_)) => None,
@@ -132,36 +133,6 @@ impl Containers {
             members,
             dir,
         })
-    }
-
-    async fn member_to_save(&self, container: ContainerId, dir: PathBuf) -> Result<SavedMember, ErrorKind> {
-        let (sleep, checkpoint) = (self.sleepers.of(&container), self.sleepers.checkpoint(container));
-        let mut found = self.expect_carried(container).await?;
-        if let Some(sleep) = &sleep {
-            if !self.sleepers.is_asleep(&container) || found.state == State::Running {
-                return Err(ErrorKind::Frozen);
-            }
-            if sleep.leader() == container {
-                self.check_files_unchanged(sleep).await?;
-            }
-            if self.carried_shm(container)?.is_some() {
-                found.volumes.last_mut().into_iter().for_each(|(_, path)| *path = checkpoint.shm());
-            }
-        }
-        if found.state == State::Running {
-            self.await_all_pages(container).await?;
-        }
-        let init = match found.state {
-            _ if self.is_frozen(container) => return Err(ErrorKind::Frozen),
-            State::Prepared | State::Absent => return Err(ErrorKind::NotRunning),
-            State::Ended { .. } => None,
-            State::Running => Some(Init::of(found.pid.ok_or(ErrorKind::NotRunning)?)?),
-        };
-        let (spec, mut needs) = (found.spec()?, None);
-        if init.is_some() && spec.deploy.kind == Kind::Stateful {
-            needs = Some(NeedsBook(&self.config).for_checkpoint(container).await);
-        }
-        Ok(SavedMember { container, spec, found, init, needs, dir, sleep, checkpoint })
     }
 
     async fn perform_save(&self, job: SaveJob, saver: Saver, with_memory: bool) -> Result<Saved, ErrorKind> {
@@ -241,41 +212,6 @@ struct SaveJob {
     /// In the order of [`SaverState::members`].
     members: Vec<SavedMember>,
     dir: PathBuf,
-}
-
-/// One container of a checkpoint, with only the volumes that it carries.
-struct SavedMember {
-    container: ContainerId,
-    found: Container,
-    spec: Spec,
-    /// None if it has exited.
-    init: Option<Init>,
-    /// What its running processes need, if it is stateful.
-    needs: Option<ProcessNeeds>,
-    dir: PathBuf,
-    /// The sleep of its group. Its checkpoint then stands for its processes.
-    sleep: Option<Arc<Sleep>>,
-    checkpoint: SleepCheckpoint,
-}
-
-impl SavedMember {
-    /// The nonce of the sleep whose checkpoint has its processes.
-    fn sleeping(&self) -> Option<u64> {
-        self.sleep.as_ref().filter(|sleep| sleep.memory_of(&self.container).is_some()).map(|sleep| sleep.nonce)
-    }
-
-    /// Adds a sleeper's images and memory, unless the store has them from this sleep.
-    fn send_sleeping(&self, sender: &mut Sender, sent: &mut Option<(u64, [Id; 2])>) -> io::Result<Vec<Id>> {
-        let Some(nonce) = self.sleeping() else { return Ok(Vec::new()) };
-        let nodes = match sent.filter(|(its, nodes)| *its == nonce && nodes.iter().all(|id| sender.has(id))) {
-            Some((_, nodes)) => nodes,
-            None => {
-                let pages = self.checkpoint.pages(&self.spec.deploy).map_err(io::Error::other)?;
-                [write_directory(sender, &self.checkpoint.dump().join(IMAGES))?, pages.save(sender)?]
-            }
-        };
-        Ok(sent.insert((nonce, nodes)).1.to_vec())
-    }
 }
 
 /// A running member that has passed its preflight, with what is needed to check it again once it is frozen.

@@ -100,6 +100,8 @@ pub struct SaverState {
     pub is_tracking: bool,
     /// Whether the volumes are saved in any case: also of a stateless container, and without a writable layer.
     pub is_backup: bool,
+    /// Whether the container is frozen for a move that has ended, so that its files are read as they lie.
+    pub has_departed: bool,
     /// Whether a group that has woken is refused, and so is never frozen.
     pub only_asleep: bool,
     /// The other members of the container's group, and the members that an operator has stopped.
@@ -154,6 +156,7 @@ impl Saver {
             sender,
             is_tracking: true,
             is_backup: false,
+            has_departed: false,
             only_asleep: false,
             followers,
             stopped,
@@ -174,6 +177,12 @@ impl Saver {
     /// Saves the volumes of any container, also of one that no standby could take over.
     pub fn for_backup(self) -> Self {
         self.state().is_backup = true;
+        self
+    }
+
+    /// Saves the files of a container that has moved to another site, and is not released yet.
+    pub fn for_departure(self) -> Self {
+        self.state().has_departed = true;
         self
     }
 

@@ -141,6 +141,7 @@ impl Protector {
 
     /// Ends a container's session with its standby. No new session begins while the returned guard is held.
     pub(super) async fn end_session(&self, container: ContainerId) -> OwnedMutexGuard<Option<Session>> {
+        let _commits = self.await_commit(&container).await;
         let (mut slot, _) = self.sessions.seize(container).await;
         close(&mut slot).await;
         slot
@@ -177,7 +178,7 @@ impl Protector {
             }
         };
         slot.iter_mut().for_each(|session| session.cut = None);
-        if result == Copied::Stored {
+        if result == Copied::Stored && slot.as_ref().is_some_and(|session| session.is_logged) {
             self.tell_gates(gates::Input::Copied(container, order.term));
         }
         let is_overtaken = interrupted.is_cancelled() || self.trials_for(order) != trials;
@@ -240,7 +241,7 @@ impl Protector {
             self.is_stopping.load(Ordering::Relaxed) && lease_end.is_some_and(|end| end <= clocks().uptime);
         session.saver.set_stopped(members.iter().copied().filter(|id| self.context.stopped().has(id)).collect());
         session.saver.set_skips_idle(true);
-        let dir = self.context.config.run_dir.join(HANDOFFS).join(format!("saving-{}", order.container));
+        let dir = self.saving_dir(order.container);
         let save =
             |with_memory| self.context.runtime.save(order.container, session.saver.clone(), dir.clone(), with_memory);
         // CRIU cannot dump a paused container. Its files have writes that the last checkpoint with memory lacks.
@@ -294,6 +295,16 @@ impl Protector {
                 Ok((Copied::Failed, fault))
             }
         }
+    }
+
+    /// The work directory of a container's checkpoints.
+    pub(super) fn saving_dir(&self, container: ContainerId) -> PathBuf {
+        self.context.config.run_dir.join(HANDOFFS).join(format!("saving-{container}"))
+    }
+
+    pub(super) fn sign(&self, checkpoint: Checkpoint) -> io::Result<Signed<Checkpoint>> {
+        let signed = Signed::sign(&self.context.net.mesh(), &self.context.key, checkpoint);
+        Ok(signed.map_err(io::Error::other)?.into_signed())
     }
 
     /// Whether an order's standby has no confirmed copy yet. Where the ledger confirms no copies, only the missing fence shows that.
@@ -430,11 +441,11 @@ impl Protector {
             content,
             root: Hash(root.unwrap_or_default()),
         };
-        let signed =
-            Signed::sign(&self.context.net.mesh(), &self.context.key, body).and_then(|it| encode(&it.into_signed()));
-        let (saver, statement) = (session.saver.clone(), signed.map_err(io::Error::other)?);
+        let (saver, statement) = (session.saver.clone(), encode(&self.sign(body)?).map_err(io::Error::other)?);
         let mut cut = session.cut.take();
-        cut.iter_mut().for_each(Cut::keep);
+        if let Some(cut) = &mut cut {
+            session.interrupted.run_until_cancelled(cut.keep()).await.ok_or(io::ErrorKind::Interrupted)?;
+        }
         let store = move || {
             let sent = saver.commit(root, &statement)?;
             cut.filter(|_| root.is_some()).into_iter().for_each(|cut| cut.stored(body, saver.log()));

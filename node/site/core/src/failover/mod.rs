@@ -8,6 +8,7 @@
 pub mod checkpoint_file;
 mod copy;
 mod deadline;
+mod departed;
 mod evict;
 mod farewell;
 mod first_copies;
@@ -109,6 +110,8 @@ pub struct Protector {
     stores: Turns<()>,
     /// The same for their logs.
     logs: Turns<()>,
+    /// The same for the checkpoint that a move's source takes of its own files.
+    departures: Turns<()>,
     gates: writes::Gates,
     readiness: readiness::Readiness,
     pub first_copies: first_copies::FirstCopies,
@@ -184,6 +187,7 @@ impl FailoverHost {
             terms,
             stores: Turns::default(),
             logs: Turns::default(),
+            departures: Turns::default(),
             gates: writes::Gates::default(),
             readiness,
             first_copies,

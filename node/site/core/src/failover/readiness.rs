@@ -241,6 +241,10 @@ impl Protector {
         footprint: Option<Footprint>,
     ) -> Result<(), String> {
         self.note_memory(container, footprint.as_ref().map_or(0, |its| its.memory_bytes));
+        if self.context.ledger.borrow().keeps_writes(&container) {
+            // A takeover then need not wait for them either.
+            self.counts().await?;
+        }
         let Some(Footprint { mut specs, files_bytes, images_bytes, .. }) = footprint else {
             for held in images {
                 self.hold_image(held).await?;

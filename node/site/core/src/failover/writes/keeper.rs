@@ -113,7 +113,8 @@ impl Keeper {
     fn set(&mut self, gate: Gate) {
         debug!(container = %self.handle.leader, ?gate, "gate.set");
         // The present standby keeps its log while it is not waited for, because it is next.
-        let standby = self.protector.context.ledger.borrow().standby(&self.handle.leader).map(|its| its.site);
+        let (state, leader) = (self.protector.context.ledger.borrow().clone(), &self.handle.leader);
+        let standby = state.standby(leader).filter(|_| state.keeps_writes(leader)).map(|its| its.site);
         let is_needed = |site: &SiteId| matches!(&gate, Gate::WaitsFor { sites, .. } if sites.contains(site));
         self.logs.retain(|site, _| is_needed(site) || standby == Some(*site));
         (self.gate, self.caught_up) = (gate, BTreeSet::new());
@@ -129,7 +130,10 @@ impl Keeper {
 
     fn attach(&mut self, GatedNetwork { member, path, inode, queue }: GatedNetwork) {
         self.paths.insert(member, path);
-        match queue.map(|queue| AsyncFd::with_interest(queue, Interest::READABLE)) {
+        #[allow(unsafe_code)]
+        // SAFETY: a queue owns its socket, and never replaces it.
+        let register = |queue| unsafe { AsyncFd::register_with_interest(queue, Interest::READABLE) };
+        match queue.map(register) {
             Some(Ok(queue)) => self.queues.push(Held { queue, inode, is_deserted: false }),
             Some(Err(error)) => warn!(container = %member, %error, "cannot wait for a container's packets"),
             None => {}
@@ -182,7 +186,7 @@ impl Keeper {
         {
             return warn!(container = %self.handle.leader, %error, "cannot change a gate");
         }
-        let is_covered = reading.is_some_and(|(_, its)| its.count.is_some_and(|count| count <= its.covered));
+        let is_covered = reading.is_some_and(|(_, its)| its.covered_count().is_some());
         if is_open || is_covered {
             self.release();
         }
@@ -256,11 +260,15 @@ impl Keeper {
     /// Asks for a checkpoint, which gives a site a new log, and reports the sites for which a reply has waited too long.
     fn report(&mut self, lagging: &BTreeSet<SiteId>, began: Instant) {
         self.notice(began);
-        let has_stalled = self.waiting.is_some_and(|since| since.elapsed() >= Duration::from_millis(STALL.0));
+        let (leader, lacks_log) = (self.handle.leader, lagging.iter().any(|site| !self.logs.contains_key(site)));
+        // No checkpoint is taken of a container that is frozen for a move, or of a revision on trial.
+        let is_hopeless = lacks_log
+            && (!self.flushes.is_empty() || self.protector.context.ledger.borrow().member_on_trial(&leader).is_some());
+        let has_stalled =
+            self.waiting.is_some_and(|since| is_hopeless || since.elapsed() >= Duration::from_millis(STALL.0));
         if !has_stalled && self.reported.is_some_and(|at| at.elapsed() < TICK) {
             return;
         }
-        let (leader, lacks_log) = (self.handle.leader, lagging.iter().any(|site| !self.logs.contains_key(site)));
         if lacks_log && self.waiting.is_some() {
             // The replies need not wait for the memory too.
             *self.handle.last_sync.lock() = Some(Instant::now());

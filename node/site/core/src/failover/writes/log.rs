@@ -14,9 +14,9 @@ use godwit_layer::{Gathered, LayerError, Moment, WriteLog};
 use godwit_net::{PeerStream, Protocol};
 use godwit_options::error::chain;
 use godwit_protocol::protection::{Checkpoint, Content};
-use godwit_protocol::{ContainerId, Signed, SiteId, encode};
+use godwit_protocol::{ContainerId, SiteId, encode};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::sync::oneshot;
+use tokio::sync::{OwnedMutexGuard, oneshot};
 use tokio::task::spawn_blocking;
 
 use super::keeper::Message;
@@ -32,7 +32,8 @@ pub struct Cut {
     /// The site's entry of [`GateHandle::cuts`], and its value before. This checkpoint has the next number.
     cuts: Arc<AtomicU64>,
     before: u64,
-    may_be_stored: bool,
+    /// Held from when the site may store it.
+    commit: Option<OwnedMutexGuard<()>>,
     /// The count before the checkpoint, if that was covered.
     count: Option<u64>,
     run: Run,
@@ -58,10 +59,8 @@ impl Cut {
     pub fn new(protector: &Protector, gate: Arc<GateHandle>, site: SiteId) -> Self {
         let cuts = Arc::clone(gate.cuts.lock().entry(site).or_default());
         let (before, run) = (cuts.load(Ordering::SeqCst), protector.run_of(&gate));
-        let count = protector
-            .count(&gate)
-            .filter(|count| protector.reading(&gate).is_some_and(|(_, its)| *count <= its.covered));
-        Self { gate, site, cuts, before, may_be_stored: false, count, run }
+        let count = protector.count(&gate).and(protector.reading(&gate)).and_then(|(_, its)| its.covered_count());
+        Self { gate, site, cuts, before, commit: None, count, run }
     }
 
     pub fn is_syncing(&self) -> bool {
@@ -74,9 +73,9 @@ impl Cut {
     }
 
     /// Must precede the commit.
-    pub fn keep(&mut self) {
+    pub async fn keep(&mut self) {
+        self.commit = Some(Arc::clone(&self.gate.commits).lock_owned().await);
         self.cuts.store(self.before + 1, Ordering::SeqCst);
-        self.may_be_stored = true;
     }
 
     /// Hands the gate the log that follows the stored checkpoint.
@@ -98,7 +97,7 @@ impl Cut {
 
 impl Drop for Cut {
     fn drop(&mut self) {
-        if !self.may_be_stored {
+        if self.commit.is_none() {
             self.cuts.store(self.before, Ordering::SeqCst);
             drop(self.gate.messages.send(Message::Look));
         }
@@ -181,8 +180,7 @@ impl SiteLog {
             io::Result::Ok(())
         };
         if !std::mem::replace(&mut self.has_begun, true) {
-            let signed = Signed::sign(&context.net.mesh(), &context.key, self.checkpoint);
-            push(BEGIN, &signed.and_then(|signed| encode(&signed.into_signed())).map_err(io::Error::other)?)?;
+            push(BEGIN, &encode(&protector.sign(self.checkpoint)?).map_err(io::Error::other)?)?;
         }
         push(ENTRY, entry)?;
         stream.write_all(&frames).await?;

@@ -17,6 +17,7 @@ mod log;
 mod receive;
 
 use std::collections::BTreeMap;
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -24,7 +25,7 @@ use std::time::{Duration, Instant};
 use godwit_containers::containers::gate_key;
 use godwit_containers::traits::{GateRequest, GatedNetwork, ProtectionOps};
 use godwit_containers::{Error, ErrorKind};
-use godwit_gate::{COUNTS, Counts, Key, Reading};
+use godwit_gate::{COUNTS, Counts, Key, Reading, prove};
 use godwit_ledger::failover::Input;
 use godwit_ledger::failover::gates::{self, Effect, Gate, STALL};
 use godwit_os::deadline::scaled;
@@ -32,7 +33,7 @@ use godwit_protocol::{ContainerId, SiteId};
 use keeper::{Keeper, Message};
 pub(super) use log::Cut;
 use parking_lot::Mutex;
-use tokio::sync::{OnceCell, mpsc, oneshot};
+use tokio::sync::{OnceCell, OwnedMutexGuard, mpsc, oneshot};
 use tokio::task::spawn_blocking;
 use tracing::{info, warn};
 
@@ -69,6 +70,8 @@ pub(super) struct GateHandle {
     starts: AtomicU64,
     /// For each site, the number of the last checkpoint whose files were read for it. See [`Cut`].
     cuts: Mutex<BTreeMap<SiteId, Arc<AtomicU64>>>,
+    /// Locked while a standby commits a checkpoint. An interruption then would leave it without a log.
+    commits: Arc<tokio::sync::Mutex<()>>,
     last_sync: Mutex<Option<Instant>>,
 }
 
@@ -89,8 +92,9 @@ impl Protector {
     pub(super) fn gate(self: &Arc<Self>, leader: ContainerId) -> Arc<GateHandle> {
         let begin = || {
             let ((messages, inbox), (networks, arrivals)) = (mpsc::unbounded_channel(), mpsc::unbounded_channel());
-            let (key, (members, starts, cuts, last_sync)) = (gate_key(&leader), Default::default());
-            let handle = Arc::new(GateHandle { leader, key, messages, networks, members, starts, cuts, last_sync });
+            let (key, (members, starts, cuts, commits, last_sync)) = (gate_key(&leader), Default::default());
+            let handle =
+                Arc::new(GateHandle { leader, key, messages, networks, members, starts, cuts, commits, last_sync });
             tokio::spawn(Keeper::new(Arc::clone(self), Arc::clone(&handle)).run(inbox, arrivals));
             handle
         };
@@ -103,15 +107,26 @@ impl Protector {
         self.gates.by_leader.lock().get(leader).filter(|_| keeps_writes).cloned()
     }
 
-    /// The kernel's counts. The first call after a boot reads the kernel's types, which takes a part of a second.
-    pub(super) async fn counts(&self) -> Option<Arc<Counts>> {
+    /// The kernel's counts, or why this host can have no gates. The first call after a boot reads the kernel's types, which takes a
+    /// part of a second.
+    pub(super) async fn counts(&self) -> Result<Option<Arc<Counts>>, String> {
         let (run, data) = (self.context.config.run_dir.join(COUNTS), self.context.config.data_dir.clone());
-        let create = move || Counts::create(&run).and_then(|counts| counts.watch(&data).map(|()| Arc::new(counts)));
-        let open = async || {
-            let created = spawn_blocking(create).await.unwrap_or_else(|error| Err(error.into()));
-            created.inspect_err(|error| info!(%error, "cannot count syncs: every packet of a protected container passes the daemon")).ok()
+        let create = move || {
+            let proven = |counts: Counts| counts.watch(&data).and_then(|()| prove(Some(&counts))).map(|()| counts);
+            Counts::create(&run).and_then(proven).map(|counts| Some(Arc::new(counts))).or_else(|error| {
+                prove(None)?;
+                info!(%error, "cannot count syncs: every packet of a protected container passes the daemon");
+                io::Result::Ok(None)
+            })
         };
-        self.gates.counts.get_or_init(open).await.clone()
+        let known = self.gates.counts.get_or_try_init(async || spawn_blocking(create).await?).await;
+        known.cloned().map_err(|error| format!("{error}; it needs iptables with NFQUEUE, or `--on-site-loss rewind`"))
+    }
+
+    /// Lets the commit of a group's checkpoint end, if one is under way. No other begins until the result is dropped.
+    pub(super) async fn await_commit(&self, leader: &ContainerId) -> Option<OwnedMutexGuard<()>> {
+        let commits = Arc::clone(&self.gate_of(leader)?.commits);
+        tokio::time::timeout(Duration::from_millis(STALL.0), commits.lock_owned()).await.ok()
     }
 
     /// A gate's state in the kernel, with the counts that have it.
@@ -128,11 +143,19 @@ impl Protector {
     /// Gives a member its gate, or with none removes it.
     async fn install_gate(&self, member: ContainerId, gate: Option<&GateHandle>) -> Result<(), Error> {
         let Some(gate) = gate else {
+            self.context.runtime.gate(member, None).await?;
             self.gates.by_leader.lock().values().for_each(|gate| drop(gate.members.lock().remove(&member)));
-            return self.context.runtime.gate(member, None).await.map(drop);
+            return Ok(());
         };
-        let request = GateRequest { gate: gate.key, counts: self.counts().await, networks: gate.networks.clone() };
-        let installed = self.context.runtime.gate(member, Some(request)).await;
+        let installed = match self.counts().await {
+            Ok(counts) => {
+                let request = GateRequest { gate: gate.key, counts, networks: gate.networks.clone() };
+                self.context.runtime.gate(member, Some(request)).await
+            }
+            Err(why) => {
+                Err(Error { operation: "hold the replies of", container: Some(member), cause: ErrorKind::Network(why) })
+            }
+        };
         let known = installed.as_ref().copied().map_err(|error| error.cause.to_string());
         if gate.members.lock().insert(member, known.clone()).as_ref() != Some(&known) {
             known.iter().for_each(|_| drop(gate.messages.send(Message::Look)));
@@ -183,8 +206,7 @@ impl Protector {
     /// Why the replies of local containers cannot be held.
     pub(super) fn gate_faults(&self) -> Vec<(ContainerId, String)> {
         let fault = |gate: &Arc<GateHandle>| gate.members.lock().values().find_map(|known| known.clone().err());
-        let advice = |why| format!("{why}; it needs iptables with NFQUEUE, or `--on-site-loss rewind`");
-        self.gates.by_leader.lock().iter().filter_map(|(id, gate)| Some((*id, advice(fault(gate)?)))).collect()
+        self.gates.by_leader.lock().iter().filter_map(|(id, gate)| Some((*id, fault(gate)?))).collect()
     }
 
     /// Ends the tasks of the gates that are no longer needed. The kernel drops what waits at them.

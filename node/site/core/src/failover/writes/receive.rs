@@ -3,6 +3,7 @@
 //! Invariant: a log begins only at the checkpoint that the store has, and only that checkpoint's author writes it.
 
 use std::io;
+use std::io::ErrorKind::{BrokenPipe, NotConnected, UnexpectedEof};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -28,7 +29,7 @@ impl Protector {
         self.context.net.serve(Protocol::Writes, move |owner, stream| {
             let this = Arc::clone(&this);
             async move {
-                let has_ended = |kind| matches!(kind, io::ErrorKind::UnexpectedEof | io::ErrorKind::BrokenPipe);
+                let has_ended = |kind| matches!(kind, UnexpectedEof | BrokenPipe | NotConnected);
                 if let Err(error) = this.serve_log(owner, stream).await
                     && !has_ended(error.kind())
                 {
@@ -46,7 +47,7 @@ impl Protector {
         let ((_turn, interrupted), mut log, mut statement) = (self.logs.seize(container).await, None, None);
         loop {
             let frame = interrupted.run_until_cancelled(read_frame(&mut stream)).await;
-            let (kind, body) = frame.ok_or(io::ErrorKind::BrokenPipe)??;
+            let (kind, body) = frame.ok_or(BrokenPipe)??;
             self.check_logs_of(owner, &container)?;
             match (kind, log.take()) {
                 (BEGIN, _) => {
@@ -81,7 +82,7 @@ async fn read_frame(stream: &mut BufReader<PeerStream>) -> io::Result<(u8, Vec<u
     // Memory grows with what arrives.
     let mut body = Vec::with_capacity(length.min(BUFFER));
     if length > ENTRY_MAX || stream.take(length as u64).read_to_end(&mut body).await? < length {
-        return Err(io::ErrorKind::UnexpectedEof.into());
+        return Err(UnexpectedEof.into());
     }
     Ok((kind, body))
 }
