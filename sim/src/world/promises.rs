@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use godwit_ledger::failover::RecoveryOrder;
 use godwit_ledger::replica::Commit;
-use godwit_protocol::protection::Recovery;
+use godwit_protocol::protection::{Content, Recovery};
 use godwit_protocol::record::membership::Change;
 use godwit_protocol::{ContainerId, Event, Time};
 
@@ -121,7 +121,9 @@ impl World {
             let site = self.hosts[report.at].id;
             let is_able =
                 state.is_eligible(&site) && state.suspicion(&site).is_none() && !state.has_leftover(site, container);
-            is_able && !self.promises.tried.contains(&(container, report.at))
+            let copy = self.hosts[report.at].protection.copies.get(&container).filter(|_| report.at == at);
+            let has_only_files = copy.is_some_and(|(copy, _)| copy.body.content == Content::Files);
+            is_able && !has_only_files && !self.promises.tried.contains(&(container, report.at))
         };
         match self.promises.reports.get(&container).filter(|_| resumes && order.may_restart).filter(is_passed_over) {
             Some(report) => Err(Violation(format!("site {at} may restart {container:?} before {report:?} was tried"))),

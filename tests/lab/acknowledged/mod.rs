@@ -50,7 +50,7 @@ impl Scene {
     fn new(database: &'static Database, on_site_loss: &str) -> Result<Self> {
         let mesh = Mesh::in_lab(4, &OWN_DISKS, &Settings::default())?;
         mesh.node(4).say(&["drain", "--no-wait"])?;
-        let options = [database.options, &["--on-site-loss", on_site_loss]].concat();
+        let options = [database.options, &["--cpu-reservation", "0.1", "--on-site-loss", on_site_loss]].concat();
         let application = Application::deploy_with(&mesh, mesh.node(1), mesh.node(4), database.recipe, &options)?;
         mesh.node(1).site().sync()?;
         Ok(Self { mesh, database, application, next: AtomicU64::new(1), acknowledged: BTreeSet::new() })

@@ -117,7 +117,7 @@ fn the_source_of_a_move_to_the_standby_takes_over_with_its_own_files() -> Result
     })?;
     ensure!(protection["copy_site_name"] == scene.owner.name && protection["in_step"] == true, "{protection}");
     scene.standby.power_off()?;
-    mesh.taken_over(&scene.owner, NAME).map(drop)
+    mesh.taken_over(scene.owner, NAME).map(drop)
 }
 
 #[test]

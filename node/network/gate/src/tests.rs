@@ -35,7 +35,7 @@ impl Scene {
             test(&scene);
             Counts::clear(scene.counts.directory());
         };
-        std::thread::spawn(run).join().unwrap();
+        thread::spawn(run).join().unwrap();
     }
 
     fn left(&self) -> u64 {
@@ -100,7 +100,7 @@ fn a_write_without_a_sync_and_the_sync_of_another_namespace_hold_nothing() {
         scene.cover();
         file.write_all_at(b"1", 0).unwrap();
         let elsewhere = move || unshare(CloneFlags::CLONE_NEWNET).map(|()| file.sync_all());
-        std::thread::spawn(elsewhere).join().unwrap().unwrap().unwrap();
+        thread::spawn(elsewhere).join().unwrap().unwrap().unwrap();
         assert!(scene.passes());
         scene.counts.give_up(GATE).unwrap();
         assert!(!scene.passes());

@@ -125,7 +125,11 @@ function Standby({ of: { protection } }: { of: View }) {
     <>
       <SiteLink id={protection.standby} name={protection.standby_name} />
       <small className="detail">
-        {protection.in_step ? "in step" : protection.copy ? `${duration(protection.copy_age_ms)} behind` : "no copy yet"}
+        {protection.in_step
+          ? "in step"
+          : protection.copy
+            ? `${duration(protection.copy_age_ms)} behind`
+            : "no copy yet"}
       </small>
     </>
   );
