@@ -37,7 +37,7 @@ impl Work {
         }
         let (term, former_owners) = (self.height(), vec![(Epoch(known.epoch.0 - 1), source)]);
         self.change_protected(&id).standby = Some(Standby { site: source, term, former_owners });
-        self.succession(id).holders.clear();
+        self.confirm(id, term);
         let entry = self.state.extensions.failover.in_step.modify(&id).expect("it was just read");
         (entry.standby, entry.since) = (Some(source), term);
         self.events.push(Event::StandbyAppointed { container: id, standby: source });

@@ -178,7 +178,10 @@ impl Owned {
         }
         let recovery = protected.protection.recovery;
         let is_fit = standby.is_some_and(|standby| {
+            // The source of a move has won no auction.
+            let has_swapped = step.state.swapped_role(&standby.site, &container).is_some();
             step.site.is_accepting(wall, &standby.site)
+                && (!has_swapped || step.site.suits_as_standby(&container, &standby.site))
                 && (recovery == Recovery::Restart || step.site.standby_misfit(&container, &standby.site).is_none())
         });
         self.unfit = self.unfit.or(Some(now)).filter(|_| !is_fit);

@@ -300,11 +300,11 @@ fn next_order(state: &State, me: SiteId, container: ContainerId) -> Option<Recov
     })
 }
 
-/// Lets a checkpoint without memory restart at the first attempt, unless another copy may have the memory.
+/// Lets a checkpoint without memory restart at the first attempt, unless another copy may have the memory or newer files.
 fn at_once(state: &State, me: SiteId, order: RecoveryOrder, copies: &Copies) -> RecoveryOrder {
     let id = &order.container;
     let has_only_files = !order.is_own_copy && copies.get(id).is_some_and(|copy| copy.body.content == Content::Files);
-    let is_last = has_only_files && !has_other_copy(state, me, id, |tried| tried == Tried::Nothing);
+    let is_last = has_only_files && !has_other_copy(state, me, id, |tried| tried < Tried::Restart);
     RecoveryOrder { may_restart: order.may_restart || is_last, ..order }
 }
 

@@ -100,6 +100,12 @@ impl Site {
         is_able.then(|| terms(&open.body, &capacity, network))
     }
 
+    /// Whether an auction would prefer a site as a container's standby, if it had the room.
+    #[must_use]
+    pub fn suits_as_standby(&self, container: &ContainerId, site: &SiteId) -> bool {
+        self.may_be_standby(container, site) && !self.is_ephemeral(site)
+    }
+
     /// Whether a peer has fresh gossip and accepts containers.
     #[must_use]
     pub fn is_accepting(&self, now: Time, site: &SiteId) -> bool {

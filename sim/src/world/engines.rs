@@ -64,7 +64,7 @@ impl World {
             return Ok(());
         }
         if asked.task.action == Action::Release && matches!(before, Some(Copy::Frozen { .. })) {
-            self.keep_departed(at, container)?;
+            self.store_own_files(at, container)?;
         }
         let needs_room =
             matches!(asked.task.action, Action::Prepare { .. } | Action::Freeze { .. } | Action::Fetch { .. });

@@ -62,7 +62,7 @@ impl World {
     }
 
     /// A source that has swapped roles with its standby stores its own files, unless that fails or the new owner was faster.
-    pub(super) fn keep_departed(&mut self, at: usize, container: ContainerId) -> Result<(), Violation> {
+    pub(super) fn store_own_files(&mut self, at: usize, container: ContainerId) -> Result<(), Violation> {
         let host = &self.hosts[at];
         let Some(state) = host.process.as_ref().map(|process| process.replica.state()) else { return Ok(()) };
         let Some((term, epoch)) = state.swapped_role(&host.id, &container) else { return Ok(()) };

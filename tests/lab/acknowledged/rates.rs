@@ -4,8 +4,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use godwit_tests::application::Application;
-use godwit_tests::application::known::{NGINX, POSTGRESQL};
+use godwit_tests::application::known::{NGINX, POSTGRESQL, REDIS};
+use godwit_tests::application::{Application, Recipe, import};
 use godwit_tests::artifacts::run;
 use godwit_tests::genesis::Settings;
 use godwit_tests::mesh::Load;
@@ -14,9 +14,10 @@ use godwit_tests::{Mesh, Node};
 
 const PROGRAMS: &str = "/usr/lib/postgresql/17/bin";
 
-const REPLICA: &str =
-    "data=/var/lib/postgresql/17/main; rm -rf $data/*; $0/pg_basebackup -h postgresql -D $data -R -c fast &&
+const REPLICA: &str = "data=/var/lib/postgresql/17/main; rm -rf $data/*; $0/pg_basebackup -h $1 -D $data -R -c fast &&
     exec $0/postgres -D $data -c config_file=/etc/postgresql/17/main/postgresql.conf";
+
+static CACHE: Recipe = Recipe { command: &["redis-server", "--protected-mode", "no", "--save", ""], ..REDIS };
 
 /// The median of three runs of a tool, whose report has its rate after these words.
 fn rate(application: &Application, tool: &[&str], words: &str) -> Result<f64> {
@@ -38,12 +39,12 @@ fn protect<'a>(mesh: &'a Mesh, name: &str) -> Result<&'a Node> {
 #[test]
 #[ignore = "a measurement, to be run by hand with --release and --nocapture"]
 fn measure_commits() -> Result<()> {
-    let mesh = Mesh::in_lab(3, &["--rate", "1gbit"], &Settings::usual())?;
+    let mesh = Mesh::in_lab(4, &["--rate", "1gbit"], &Settings::for_bench())?;
     let owner = mesh.node(1);
     let database =
         Application::deploy_with(&mesh, owner, owner, &POSTGRESQL, &["--volume", "data:/var/lib/postgresql"])?;
     owner.say(&["update", "postgresql", "--cpus", "2"])?;
-    let (pgbench, at) = (format!("{PROGRAMS}/pgbench"), ["-h", database.address(), "-U", "postgres"]);
+    let (pgbench, at) = (format!("{PROGRAMS}/pgbench"), ["-h", database.address(), "-U", "postgres", "postgres"]);
     mesh.until("pgbench has its tables", LONG, |_| run(database.client(&[&pgbench, "-i", "-s", "10", "-q"]).args(at)))?;
     let row = |name: &str| {
         let tps =
@@ -58,18 +59,18 @@ fn measure_commits() -> Result<()> {
     println!("{}", owner.show(&["ps"])?);
     ensure!(owner.line("postgresql")?["protection"]["in_step"] == true, "it was not protected");
     owner.say(&["update", "postgresql", "--on-site-loss", "wait"])?;
-    owner.say(&[
+    import(standby, &POSTGRESQL)?;
+    standby.say(&[
         "deploy",
         "postgresql",
         "--name",
         "replica",
-        "--site",
-        &standby.name,
         "--",
         "sh",
         "-c",
         REPLICA,
         PROGRAMS,
+        database.address(),
     ])?;
     let mut client = database.connect()?;
     client.ask("ALTER SYSTEM SET synchronous_standby_names = '*'; SELECT pg_reload_conf();")?;
@@ -83,18 +84,23 @@ fn measure_commits() -> Result<()> {
 #[test]
 #[ignore = "a measurement, to be run by hand with --release and --nocapture"]
 fn measure_a_server_that_syncs_nothing() -> Result<()> {
-    let mesh = Mesh::in_lab(3, &["--rate", "1gbit"], &Settings::usual())?;
-    let nginx = Application::deploy(&mesh, mesh.node(1), mesh.node(1), &NGINX)?;
+    let mesh = Mesh::in_lab(4, &["--rate", "1gbit"], &Settings::for_bench())?;
+    let [nginx, redis] = [&NGINX, &CACHE].map(|recipe| Application::deploy(&mesh, mesh.node(1), mesh.node(1), recipe));
+    let (nginx, redis) = (nginx?, redis?);
     let url = format!("http://{}/", nginx.address());
-    let requests = || rate(&nginx, &["wrk", "-t", "1", "-c", "16", "-d", "10s", &url], "Requests/sec:");
-    let unprotected = requests()?;
-    protect(&mesh, "nginx")?;
-    let protected = requests()?;
-    mesh.node(1).say(&["update", "nginx", "--on-site-loss", "rewind"])?;
-    println!(
-        "requests a second: {unprotected:.0} unprotected, {protected:.0} protected, {:.0} without a gate",
-        requests()?
-    );
+    let wrk = ["wrk", "-t", "1", "-c", "16", "-d", "10s", &url];
+    let benchmark = ["redis-benchmark", "-h", redis.address(), "-t", "set", "-c", "16", "-n", "500000"];
+    for (name, application, tool, words) in
+        [("nginx", &nginx, &wrk[..], "Requests/sec:"), ("redis", &redis, &benchmark[..], "throughput summary:")]
+    {
+        let unprotected = rate(application, tool, words)?;
+        protect(&mesh, name)?;
+        println!(
+            "{name}: {unprotected:.0} requests a second unprotected, {:.0} protected",
+            rate(application, tool, words)?
+        );
+        mesh.node(1).say(&["rm", "--force", name])?;
+    }
     Ok(())
 }
 
@@ -103,7 +109,7 @@ fn measure_a_server_that_syncs_nothing() -> Result<()> {
 #[ignore = "a measurement, to be run by hand with --release and --nocapture"]
 fn measure_leases() -> Result<()> {
     let minutes = std::env::var("GODWIT_MINUTES").map_or(Ok(60), |minutes| minutes.parse())?;
-    let mesh = Mesh::in_lab(3, &[], &Settings::usual())?;
+    let mesh = Mesh::in_lab(4, &[], &Settings::usual())?;
     let owner = mesh.node(1);
     let (container, workload) =
         mesh.deploy(owner, owner, &Load::new("counter", 16).with("--on-site-loss", "resume"))?;

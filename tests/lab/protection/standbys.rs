@@ -121,6 +121,23 @@ fn the_source_of_a_move_to_the_standby_takes_over_with_its_own_files() -> Result
 }
 
 #[test]
+fn the_source_of_a_stopped_container_keeps_it_stopped_as_its_standby() -> Result<()> {
+    let mesh = runc_mesh(4)?;
+    let scene = Scene::new(&mesh, &Load { layer_mb: 64, ..small() }, RARELY)?;
+    scene.owner.say(&["stop", NAME])?;
+    scene.owner.throttle(THIN)?;
+    scene.owner.say(&["migrate", NAME, "--to", &scene.standby.name])?;
+    ensure!(mesh.standby(scene.witness, NAME)?.name == scene.owner.name);
+    scene.standby.power_off()?;
+    scene.belongs_to(scene.owner)?;
+    mesh.until("it is stopped there", LONG, |_| {
+        let line = scene.owner.line(NAME)?;
+        ensure!(line["state"] == "stopped", "{line}");
+        Ok(())
+    })
+}
+
+#[test]
 fn a_drained_standby_keeps_its_copy_and_takes_over_until_the_next_has_one() -> Result<()> {
     let mesh = runc_mesh(4)?;
     let scene = Scene::new(&mesh, &private(32), RARELY)?;

@@ -112,6 +112,8 @@ fn the_source_of_a_move_to_the_standby_is_in_step_with_a_checkpoint_of_its_own_f
     let own = Signed { body: Checkpoint { term, ..earlier.body }, ..earlier };
     assert_eq!(mesh.state.check_copy(&site(0), &own), Ok(()));
     mesh.say(1, status(&mesh, Currency::StillInStep));
+    mesh.say(1, status(&mesh, Currency::Stale));
+    assert!(mesh.state.has_stale_copy(&id), "operators who give up the owner get it");
 }
 
 #[test]

@@ -379,22 +379,40 @@ fn a_scan_leaves_the_page_cache_as_it_was() {
 }
 
 /// A miss ends tracking for the whole process, so each such test has a process of its own, as under nextest.
-fn missed_write(limits: Limits) -> (Disk, PathBuf, Scanner) {
+fn tracked_file(limits: Limits) -> (Disk, PathBuf, Scanner) {
     let disk = Disk::new("ext4");
     let path = disk.place().join("volume/database");
     fs::create_dir(path.parent().unwrap()).and_then(|()| fs::write(&path, bytes(2 << 20, 1))).unwrap();
     tick();
     let mut scanner = Scanner::open(path.parent().unwrap(), Form::Plain, Limits { untracked: 0, ..limits }).unwrap();
     scanner.scan(Moment::Running).unwrap();
-    open(&path, 0).unwrap().write_all_at(b"unseen", 300_000).unwrap();
-    hide_events();
     (disk, path, scanner)
+}
+
+/// Scans until a write without an event is reported. The machine's other writers may have a scan read it even so, by an event for the
+/// same inode number or by a full buffer. Another write then follows.
+fn scan_until_missed(scanner: &mut Scanner, path: &Path, moment: Moment) -> Option<LayerError> {
+    let (began, mut last) = (Instant::now(), None);
+    while missed_change().is_none() {
+        assert!(began.elapsed() < Duration::from_secs(240));
+        match scanner.scan(moment) {
+            Ok(its) if missed_change().is_none() && last.replace(its.tree.root()) != Some(its.tree.root()) => {
+                scanner.scan(Moment::Running).unwrap();
+                open(path, 0).unwrap().write_all_at(&began.elapsed().as_nanos().to_le_bytes(), 300_000).unwrap();
+                hide_events();
+            }
+            Ok(_) => thread::sleep(Duration::from_millis(200)),
+            Err(error) => return Some(error),
+        }
+    }
+    None
 }
 
 #[test]
 fn a_missed_change_fails_the_comparison() {
-    let (_disk, path, mut scanner) = missed_write(Limits { compares: true, ..limits() });
-    assert!(matches!(scanner.scan(Moment::Stopped), Err(LayerError::Missed(missed)) if missed == path));
+    let (_disk, path, mut scanner) = tracked_file(Limits { compares: true, ..limits() });
+    let error = scan_until_missed(&mut scanner, &path, Moment::Stopped);
+    assert!(matches!(error, Some(LayerError::Missed(missed)) if missed == path));
 }
 
 #[test]
@@ -418,11 +436,8 @@ fn the_scrub_takes_no_reported_change_for_a_missed_one_while_scans_fail() {
 
 #[test]
 fn a_missed_change_is_found_by_the_scrub_and_then_read() {
-    let ((_disk, path, mut scanner), began) = (missed_write(limits()), Instant::now());
-    while scanner.scan(Moment::Running).is_ok() && missed_change().is_none() {
-        assert!(began.elapsed() < Duration::from_secs(60));
-        thread::sleep(Duration::from_millis(200));
-    }
+    let (_disk, path, mut scanner) = tracked_file(limits());
+    assert!(scan_until_missed(&mut scanner, &path, Moment::Running).is_none());
     assert_eq!(missed_change(), Some(&*path));
     let full = godwit_layer::scan(path.parent().unwrap(), Form::Plain, &limits()).unwrap();
     assert!(!scanner.is_tracked() && scanner.scan(Moment::Stopped).unwrap().tree == full);

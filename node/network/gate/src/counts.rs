@@ -44,14 +44,19 @@ type Tracepoint = &'static [&'static str];
 const DIRECT: Tracepoint = &["iomap_dio_rw_begin", "iomap_iter"];
 
 /// The tracepoints of each file system, by its magic number. A removal or a rename may complete a commit after a slow sync, so
-/// the sync's end counts too, or else those two.
+/// the sync's end counts too where it has one.
 const FILE_SYSTEMS: [(i64, &[Tracepoint]); 4] = [
     (0xef53, &[&["ext4_sync_file_enter"], &["ext4_sync_file_exit"], &["ext4_sync_fs"], DIRECT]),
+    (0x5846_5342, &[&["xfs_file_fsync"], &["xfs_dir_fsync"], &["xfs_fs_sync_fs"], DIRECT]),
     (
-        0x5846_5342,
-        &[&["xfs_file_fsync"], &["xfs_dir_fsync"], &["xfs_fs_sync_fs"], &["xfs_remove"], &["xfs_rename"], DIRECT],
+        0x9123_683e,
+        &[
+            &["btrfs_sync_file_enter", "btrfs_sync_file"],
+            &["btrfs_sync_file_exit", "btrfs_sync_file"],
+            &["btrfs_sync_fs"],
+            DIRECT,
+        ],
     ),
-    (0x9123_683e, &[&["btrfs_sync_file_enter", "btrfs_sync_file"], &["btrfs_sync_fs"], DIRECT]),
     (0xf2f5_2010, &[&["f2fs_sync_file_enter"], &["f2fs_sync_file_exit"], &["f2fs_sync_fs"], DIRECT]),
 ];
 

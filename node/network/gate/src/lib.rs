@@ -124,7 +124,5 @@ fn set_rule(rule: Option<&str>) -> io::Result<()> {
     let rules = format!("*mangle\n-F POSTROUTING\n{added}COMMIT\n");
     let has_ipv6 = Path::new("/proc/sys/net/ipv6").exists();
     let mut programs = ["iptables-restore"].into_iter().chain(has_ipv6.then_some("ip6tables-restore"));
-    let set = programs.try_for_each(|program| godwit_os::pipe::feed(program, &["--wait", "--noflush"], &rules));
-    // Nobody would read the queue of one family's rule.
-    set.inspect_err(|_| drop(rule.map(|_| remove())))
+    programs.try_for_each(|program| godwit_os::pipe::feed(program, &["--wait", "--noflush"], &rules))
 }

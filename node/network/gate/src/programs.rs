@@ -99,7 +99,7 @@ impl Readable for Types {
 /// A kernel worker performs the `fsync` of Linux AIO, with the credentials of whoever has asked. That counts for all gates.
 pub fn counter(map: &Map) -> io::Result<OwnedFd> {
     let types = TypeInformation::new(&Types(std::fs::read(TYPES)?));
-    let types = types.map_err(|error| io::Error::other(format!("{TYPES}: {error:?}")))?;
+    let types = types.map_err(|error| io::Error::other(format!("{TYPES}: {}", error.message())))?;
     let field = |to, base, name: &str, field: &str| match types.id_of(name).map(|id| types.offset_of(id, field)) {
         Some(Ok((_, Offset::ByteOffset(offset)))) => Ok(read(to, base, offset.cast_signed())),
         _ => Err(io::Error::other(format!("the kernel's {name} lacks {field}"))),

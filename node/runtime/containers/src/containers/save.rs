@@ -272,7 +272,7 @@ impl SaveJob {
     }
 
     fn has_no_process(&self) -> bool {
-        self.members.iter().all(|member| member.init.is_none() && member.sleep.is_none())
+        self.members.iter().all(|member| member.found.state != State::Running && member.sleep.is_none())
     }
 
     fn running(&self) -> Vec<(&SavedMember, Init)> {

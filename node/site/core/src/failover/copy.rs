@@ -107,6 +107,12 @@ pub(super) fn bridge(
     Ok((blocking, AbortOnDropHandle::new(tokio::spawn(join))))
 }
 
+/// Begins a session for a group with the store at the socket's other end.
+pub(super) fn saver_on(socket: std::os::unix::net::UnixStream, members: &[ContainerId]) -> io::Result<Saver> {
+    let sender = godwit_pack::Sender::new(Box::new(socket.try_clone()?), Some(Box::new(socket)))?;
+    Ok(Saver::new(sender).with_followers(&members[1..]))
+}
+
 /// The nonce of the image transfer that a standby requests with this byte.
 pub(super) fn image_nonce(mut session: Hash, request: u8) -> Hash {
     session.0[0] ^= request - IMAGE_WANTED;
@@ -239,7 +245,7 @@ impl Protector {
         let lease_end = self.leases.borrow().get(&order.container).map(|(_, lease)| lease.until.uptime);
         session.is_last =
             self.is_stopping.load(Ordering::Relaxed) && lease_end.is_some_and(|end| end <= clocks().uptime);
-        session.saver.set_stopped(members.iter().copied().filter(|id| self.context.stopped().has(id)).collect());
+        self.note_stopped(&session.saver, &members);
         session.saver.set_skips_idle(true);
         let dir = self.saving_dir(order.container);
         let save =
@@ -295,6 +301,11 @@ impl Protector {
                 Ok((Copied::Failed, fault))
             }
         }
+    }
+
+    /// Tells a saver which members an operator has stopped.
+    pub(super) fn note_stopped(&self, saver: &Saver, members: &[ContainerId]) {
+        saver.set_stopped(members.iter().copied().filter(|id| self.context.stopped().has(id)).collect());
     }
 
     /// The work directory of a container's checkpoints.
@@ -386,8 +397,7 @@ impl Protector {
         let sequence = stream.read_u64().await?;
         let (socket, _bridge) = bridge(stream, interrupted.clone())?;
         socket.set_read_timeout(Some(scaled(SILENCE))).and(socket.set_write_timeout(Some(scaled(SILENCE))))?;
-        let sender = godwit_pack::Sender::new(Box::new(socket.try_clone()?), Some(Box::new(socket)))?;
-        let saver = Saver::new(sender).with_followers(&members[1..]);
+        let saver = saver_on(socket, &members)?;
         let saver = if tracks { saver } else { saver.without_tracking() };
         Ok(Session {
             order,

@@ -117,7 +117,7 @@ impl Guard {
                     protector.evict(*member).await?;
                 }
             }
-            Action::Release => protector.keep_departed(container).await,
+            Action::Release => protector.store_own_files(container).await,
             // End the session with the standby: the pre-copy tracks dirty pages of the same processes.
             Action::Serve { .. } => drop(protector.end_session(container).await),
             // The permit holds the session's lock, so no checkpoint is taken during the freeze task.

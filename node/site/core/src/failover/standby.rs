@@ -98,7 +98,7 @@ impl Protector {
         };
         let unknown = |_| io::Error::other("this site is not the standby of its container");
         let (container, term, nonce) = timeout(scaled(OPENING), opening).await.map_err(unknown)??;
-        self.keep_departed(container).await;
+        self.store_own_files(container).await;
         let (_turn, interrupted) = self.stores.seize(container).await;
         let prepared = self.prepare_store(owner, container, nonce, &mut stream);
         let images = interrupted.run_until_cancelled(prepared).await.ok_or(io::ErrorKind::BrokenPipe)??;
@@ -195,18 +195,7 @@ impl Protector {
         false
     }
 
-    /// Registers a store with the event loop, and returns the images that it is to keep.
-    pub(super) async fn note_store(&self, container: ContainerId) -> io::Result<Vec<HeldImage>> {
-        let note = move |failover: &mut FailoverHost, core: &mut LoopCore| {
-            failover.stores.insert(container);
-            let held = |member| Some(failover.protector.held_image(container, core.site.image_of(&member)?.id));
-            let members = core.ledger.state().group_members(&container);
-            members.into_iter().map(held).collect::<Option<Vec<_>>>().filter(|_| core.site.is_awake())
-        };
-        self.event_loop.ask(note).await.ok().flatten().ok_or(io::ErrorKind::BrokenPipe.into())
-    }
-
-    /// Registers the store, and copies each member's image into it, fetching it from the owner if needed.
+    /// Registers the store with the event loop, and copies each member's image into it, fetching it from the owner if needed.
     async fn prepare_store(
         &self,
         owner: SiteId,
@@ -214,7 +203,13 @@ impl Protector {
         nonce: Hash,
         stream: &mut Transfer,
     ) -> io::Result<Vec<HeldImage>> {
-        let images = self.note_store(container).await?;
+        let note = move |failover: &mut FailoverHost, core: &mut LoopCore| {
+            failover.stores.insert(container);
+            let held = |member| Some(failover.protector.held_image(container, core.site.image_of(&member)?.id));
+            let members = core.ledger.state().group_members(&container);
+            members.into_iter().map(held).collect::<Option<Vec<_>>>().filter(|_| core.site.is_awake())
+        };
+        let images = self.event_loop.ask(note).await.ok().flatten().ok_or(io::ErrorKind::BrokenPipe)?;
         for (request, held) in (IMAGE_WANTED..).zip(&images) {
             let state = self.context.ledger.borrow().clone();
             let owed = self.context.owed_proof(&state, state.home(&container).as_ref(), Some(&owner), held.image);

@@ -13,6 +13,7 @@ use crate::containers::Containers;
 use crate::containers::checkpoint_dir::IMAGES;
 use crate::containers::needs::NeedsBook;
 use crate::containers::sleep::{Sleep, SleepCheckpoint};
+use crate::containers::source::FreezeRecord;
 use crate::engine::Container;
 use crate::migration::process::Init;
 use crate::{ErrorKind, Spec, State};
@@ -72,14 +73,15 @@ impl Containers {
                 found.volumes.last_mut().into_iter().for_each(|(_, path)| *path = checkpoint.shm());
             }
         }
-        if has_departed && self.is_frozen(container) && self.work_dir(container).stopping().exists() {
-            // Only the move has stopped it.
+        let work_dir = self.work_dir(container);
+        if has_departed && (work_dir.stopping().exists() || FreezeRecord::read(&work_dir)?.is_some()) {
+            // It ran until the move, and so runs at its new owner.
             found.state = State::Running;
         } else if found.state == State::Running {
             self.await_all_pages(container).await?;
         }
         let init = match found.state {
-            State::Running if has_departed && self.is_frozen(container) => None,
+            State::Running if has_departed => None,
             _ if !has_departed && self.is_frozen(container) => return Err(ErrorKind::Frozen),
             State::Prepared | State::Absent => return Err(ErrorKind::NotRunning),
             State::Ended { .. } => None,
