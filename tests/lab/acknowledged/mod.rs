@@ -53,7 +53,9 @@ impl Scene {
         let options = [database.options, &["--cpu-reservation", "0.1", "--on-site-loss", on_site_loss]].concat();
         let application = Application::deploy_with(&mesh, mesh.node(1), mesh.node(4), database.recipe, &options)?;
         mesh.node(1).site().sync()?;
-        Ok(Self { mesh, database, application, next: AtomicU64::new(1), acknowledged: BTreeSet::new() })
+        let scene = Self { mesh, database, application, next: AtomicU64::new(1), acknowledged: BTreeSet::new() };
+        // The first copy yields to the load that follows.
+        scene.sites().map(drop).map(|()| scene)
     }
 
     /// The owner and its standby, once the container is protected and does not move.
