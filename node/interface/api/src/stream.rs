@@ -15,7 +15,7 @@ use tokio_stream::wrappers::{BroadcastStream, ReceiverStream};
 use tokio_util::sync::CancellationToken;
 
 use super::error::{ApiProblem, Kind};
-use super::request::Notice;
+use super::request::{LOG_LINES_MAX, Notice};
 use super::view::{LogItem, OverviewEvent};
 
 /// A comment this often keeps proxies from closing an idle stream, and finds readers that went away.
@@ -68,11 +68,15 @@ pub fn log_lines(lines: mpsc::Receiver<LogItem>, stopping: CancellationToken) ->
     ([(CONTENT_TYPE, "application/x-ndjson")], Body::from_stream(json_lines(lines.chain(cut)))).into_response()
 }
 
-fn json_lines(lines: impl Stream<Item = LogItem>) -> impl Stream<Item = Result<String, Infallible>> {
-    lines.map(|line| {
-        // Strings always serialize.
-        let mut json = serde_json::to_string(&line).unwrap_or_default();
-        json.push('\n');
+/// The lines that are ready share a chunk of the response.
+fn json_lines(lines: impl Stream<Item = LogItem>) -> impl Stream<Item = Result<Vec<u8>, Infallible>> {
+    lines.ready_chunks(LOG_LINES_MAX).map(|lines| {
+        let mut json = Vec::new();
+        for line in lines {
+            // Strings always serialize.
+            drop(serde_json::to_writer(&mut json, &line));
+            json.push(b'\n');
+        }
         Ok(json)
     })
 }

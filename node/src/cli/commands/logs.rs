@@ -7,7 +7,8 @@ use clap::Args;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use godwit_api::error::Kind;
-use godwit_api::view::{ContainerState, FleetView, LogItem, SlotState, Stream};
+use godwit_api::request::LOG_LINES_MAX;
+use godwit_api::view::{ContainerState, FleetView, LogItem, LogLine, SlotState, Stream};
 use godwit_project::client::{ApiClient, fleets};
 use godwit_project::terminal::error::{ApiError, CliError};
 use godwit_project::terminal::output::Out;
@@ -165,20 +166,27 @@ async fn print_log(
     let prefix = source.map(|its| format!("{:1$} | ", its.name, its.width)).unwrap_or_default();
     let mut query = vec![("follow", follow.to_string())];
     query.extend(tail.map(|tail| ("tail", tail.to_string())));
-    let mut lines = api.json_lines::<LogItem>(&["v1", "containers", container, "logs"], &query, "log lines").await?;
-    while let Some(line) = lines.next().await {
-        let line = match line? {
-            LogItem::Line(line) => line,
-            LogItem::Cut(problem) => return Err(ApiError::Refused(problem).into()),
-        };
-        match line.stream {
-            stream if out.json && member.is_some() => {
-                out.json_line(&serde_json::json!({ "stream": stream, "line": line.line, "container": member }))?;
+    let lines = api.json_lines::<LogItem>(&["v1", "containers", container, "logs"], &query, "log lines").await?;
+    let mut batches = lines.ready_chunks(LOG_LINES_MAX);
+    while let Some(batch) = batches.next().await {
+        // The lines that have arrived take one write, unless something else must be printed between them.
+        let mut text = String::new();
+        for item in batch {
+            if let (Ok(LogItem::Line(LogLine { stream: Stream::Stdout, line })), false) = (&item, out.json) {
+                text.extend([prefix.as_str(), line, "\n"]);
+                continue;
             }
-            _ if out.json => out.json_line(&line)?,
-            Stream::Stdout => out.text(&format!("{prefix}{}\n", line.line))?,
-            Stream::Stderr => eprintln!("{prefix}{}", line.line),
+            out.text(&std::mem::take(&mut text))?;
+            match item? {
+                LogItem::Cut(problem) => return Err(ApiError::Refused(problem).into()),
+                LogItem::Line(LogLine { stream, line }) if out.json && member.is_some() => {
+                    out.json_line(&serde_json::json!({ "stream": stream, "line": line, "container": member }))?;
+                }
+                LogItem::Line(line) if out.json => out.json_line(&line)?,
+                LogItem::Line(line) => eprintln!("{prefix}{}", line.line),
+            }
         }
+        out.text(&text)?;
     }
     Ok(())
 }

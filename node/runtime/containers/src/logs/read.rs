@@ -13,13 +13,13 @@ use tokio_stream::wrappers::ReceiverStream;
 use super::{Follower, Logged};
 use crate::{ErrorKind, LogLine, Logs};
 
-/// Lines that wait for a slow reader.
-const WAITING_MAX: usize = 256;
+/// The lines that pass to the reader together. One at a time they would wake this thread for each.
+const BATCH: usize = 256;
 
 /// How often it is looked whether there is more.
 const LOOK: Duration = Duration::from_millis(100);
 
-type Lines = mpsc::Sender<Result<LogLine, ErrorKind>>;
+type Lines = mpsc::Sender<Vec<Result<LogLine, ErrorKind>>>;
 
 struct LogReader {
     file: Follower,
@@ -49,23 +49,22 @@ impl LogReader {
 
     /// Sends the lines that the file has now, or the last `tail` of them. Returns whether the receiver still listens.
     fn send(&mut self, tail: Option<usize>, lines: &Lines) -> Result<bool, ErrorKind> {
-        let mut last = VecDeque::new();
+        let mut entries = VecDeque::new();
         while let Some(entry) = self.entry()? {
+            entries.push_back(entry);
             match tail {
                 // Only the last entries are parsed, since a log may have a hundred thousand.
-                Some(most) => {
-                    last.push_back(entry);
-                    last.drain(..last.len().saturating_sub(most));
-                }
-                None if self.send_entry(&entry, lines) => {}
+                Some(most) => drop(entries.drain(..entries.len().saturating_sub(most))),
+                None if entries.len() < BATCH || self.send_entries(&mut entries, lines) => {}
                 None => return Ok(false),
             }
         }
-        Ok(last.iter().all(|entry| self.send_entry(entry, lines)) && !lines.is_closed())
+        Ok(self.send_entries(&mut entries, lines))
     }
 
-    fn send_entry(&mut self, entry: &[u8], lines: &Lines) -> bool {
-        self.parse(entry).is_none_or(|line| lines.blocking_send(Ok(line)).is_ok())
+    fn send_entries(&mut self, entries: &mut VecDeque<Vec<u8>>, lines: &Lines) -> bool {
+        let parsed = Vec::from_iter(entries.drain(..).filter_map(|entry| self.parse(&entry).map(Ok)));
+        if parsed.is_empty() { !lines.is_closed() } else { lines.blocking_send(parsed).is_ok() }
     }
 }
 
@@ -77,14 +76,14 @@ pub(crate) fn stream(
     is_timed: bool,
     mut runs: impl FnMut() -> Result<bool, ErrorKind> + Send + 'static,
 ) -> BoxStream<'static, Result<LogLine, ErrorKind>> {
-    let (lines, receiver) = mpsc::channel(WAITING_MAX);
+    let (lines, receiver) = mpsc::channel(1);
     tokio::task::spawn_blocking(move || {
         if let Err(error) = tell(&mut LogReader::new(path, is_timed), logs, &mut runs, &lines) {
             // A reader that is gone misses nothing.
-            let _ = lines.blocking_send(Err(error));
+            let _ = lines.blocking_send(vec![Err(error)]);
         }
     });
-    ReceiverStream::new(receiver).boxed()
+    ReceiverStream::new(receiver).flat_map(futures::stream::iter).boxed()
 }
 
 fn tell(
