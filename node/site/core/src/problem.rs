@@ -22,7 +22,7 @@ pub const UNAWARE: &str = "this site may have missed what the others decided: it
 pub const UNAWARE_REMEDY: &str = "wait a moment; if this persists, check the other sites and the network between them";
 
 pub const LOSS_REMEDY: &str =
-    "it runs with its last files; check its data, and see `godwit timeline` for the copies that were tried";
+    "it runs with its last files; check its data. `godwit ps` names the timeline of the copies that were tried";
 
 pub fn stopping() -> ApiProblem {
     ApiProblem::new(Kind::Unavailable, "the site is stopping")

@@ -47,7 +47,7 @@ const RECOVERING: &str = "recovering";
 const RETRYING: Duration = Duration::from_secs(30);
 
 const ONLY_FILES: &str = "its checkpoint has only its files";
-const SYNCED_SINCE: &str = "its copy has every acknowledged write, and no memory that is as new";
+const SYNCED_SINCE: &str = "its copy has only files, and no acknowledged write is lost";
 
 /// The reason why a recovery attempt failed, and whether the container may be running nonetheless.
 struct Setback {

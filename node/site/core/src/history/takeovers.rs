@@ -51,7 +51,7 @@ impl History {
                             detail: detail.to_lowercase(),
                         });
                         steps.extend(self.suspicion_of(&from));
-                        format!("owner from epoch {epoch} on; the copy is {} old", at.since(copy.taken))
+                        format!("owner from epoch {epoch} on; its checkpoint is {} old", at.since(copy.taken))
                     }
                     None => format!("the operators gave up {name} at {lost}: possible second copy"),
                 };

@@ -190,7 +190,9 @@ impl Snapshot {
                 None => format!(
                     "a site that `godwit check {name}` lists as live must have room for it, its ports and disk space"
                 ),
-                Some(_) => format!("see `godwit check {name}`, and the health of its standby and the validators"),
+                Some(_) => format!(
+                    "wait while a copy is sent; or see `godwit check {name}`, and the health of its standby and the validators"
+                ),
             };
             let problem = format!("{name} is {}: {problem}", if protected { "at risk" } else { "not protected" });
             problems.push(Problem { problem, remedy: Some(remedy) });
