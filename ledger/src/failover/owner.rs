@@ -207,8 +207,13 @@ impl Owned {
                 && step.state.suspicion(site).is_none()
                 && !step.state.has_group_leftover(*site, &container)
         });
-        // After an auction in vain the next one names more sites.
-        able.truncate(if self.auctions.wait > FIRST_WAIT { usize::MAX } else { NAMED });
+        // After an auction in vain the next one names all sites.
+        if self.auctions.wait <= FIRST_WAIT {
+            if step.state.keeps_writes(&container) {
+                step.site.retain_near_standbys(&mut able);
+            }
+            able.truncate(NAMED);
+        }
         if !able.is_empty() {
             self.auctions.back_off(now, AUCTION_WAIT_MAX);
             step.append(FailoverChange::SeekStandby { container, needs, named: List::first(able) });

@@ -73,6 +73,7 @@ use predict::Pace;
 pub use predict::{page_scan, standstill};
 pub use requested::OperatorCommand;
 use returns::Returns;
+pub use round_trips::about_as_near;
 pub use sightings::Sighting;
 use summaries::Summaries;
 use tracks::Track;

@@ -18,6 +18,12 @@ const SAME_NETWORK_US: u32 = 2_000;
 const OTHER_NETWORK_US: u32 = 20_000;
 const CLOUD_US: u32 = 50_000;
 
+/// The longest round trip that counts as about as near as the shortest: twice that and 5 ms. Both are in microseconds.
+#[must_use]
+pub const fn about_as_near(shortest_us: u32) -> u32 {
+    shortest_us.saturating_mul(2).saturating_add(5_000)
+}
+
 /// The last samples of the round trip to one peer, in microseconds.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Samples([u32; SAMPLES]);

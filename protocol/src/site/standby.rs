@@ -3,7 +3,7 @@
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
-use super::Site;
+use super::{Site, about_as_near};
 use crate::capacity::Capacity;
 use crate::container::Needs;
 use crate::handoff::{Open, Stage};
@@ -71,6 +71,20 @@ impl Site {
         // A copy at an ephemeral site is better than none.
         let (ephemeral, lasting): (Vec<_>, _) = able.into_iter().partition(|site| self.is_ephemeral(site));
         Some((offer.needs, if lasting.is_empty() { ephemeral } else { lasting }))
+    }
+
+    /// Leaves out the far candidates, because each commit waits for a round trip to the standby. Those on other networks are
+    /// compared only with each other, so that one of them still wins.
+    pub fn retain_near_standbys(&self, candidates: &mut Vec<SiteId>) {
+        let place = |site: &SiteId| {
+            let is_beside = self.peers.get(site).is_some_and(|peer| peer.capacity.network == self.config.network);
+            (is_beside, self.estimated_round_trip(&self.config.me, site))
+        };
+        let places: Vec<_> = candidates.iter().map(place).collect();
+        candidates.retain(|site| {
+            let (is_beside, round_trip) = place(site);
+            places.iter().all(|other| other.0 != is_beside || round_trip <= about_as_near(other.1))
+        });
     }
 
     /// This site's bid to be a container's standby, if it can run the container and its admission limits allow it.

@@ -243,6 +243,11 @@ fn a_database_outlasts_its_standby_and_then_its_owner() -> Result<()> {
     ensure!(scene.sites()?[1].name != first.name);
     let shown = owner.show(&["ps"])?;
     ensure!(shown.contains("(in step, commits wait "), "{shown}");
+    let checked = owner.show(&["check", scene.database.recipe.name])?;
+    ensure!(
+        checked.contains(&format!("each commit waits for a round trip to {} (", scene.sites()?[1].name)),
+        "{checked}"
+    );
     first.power_on()?;
     scene.mesh.until("all sites agree", LONG, |mesh| mesh.agree(&mesh.nodes))?;
     scene.keeps_all_through(Fault::Power, Victim::Owner, Duration::from_millis(700))

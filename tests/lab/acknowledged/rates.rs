@@ -87,7 +87,7 @@ fn measure_a_server_that_syncs_nothing() -> Result<()> {
     let mesh = Mesh::in_lab(4, &["--rate", "1gbit"], &Settings::for_bench())?;
     let [nginx, redis] = [&NGINX, &CACHE].map(|recipe| Application::deploy(&mesh, mesh.node(1), mesh.node(1), recipe));
     let (nginx, redis) = (nginx?, redis?);
-    let url = format!("http://{}/", nginx.address());
+    let url = format!("http://{}:80/", nginx.address());
     let wrk = ["wrk", "-t", "1", "-c", "16", "-d", "10s", &url];
     let benchmark = ["redis-benchmark", "-h", redis.address(), "-t", "set", "-c", "16", "-n", "500000"];
     for (name, application, tool, words) in

@@ -1,7 +1,7 @@
 //! `godwit check` and `inspect`: whether a container can move now, and how it is run.
 
 use clap::Args;
-use godwit_api::view::{CheckView, DataView, SpecView};
+use godwit_api::view::{CheckView, CommitCostView, DataView, SpecView};
 use godwit_project::client::ApiClient;
 use godwit_project::terminal::error::CliError;
 use godwit_project::terminal::output::Out;
@@ -29,14 +29,28 @@ pub struct CheckArgs {
 pub async fn check(api: &ApiClient, args: &CheckArgs, out: Out) -> Result<(), CliError> {
     let query = [("inventory", args.inventory.to_string())];
     let view: CheckView = api.get(&["v1", "containers", &args.container, "check"], &query).await?;
-    Out { json: out.json || args.inventory }
-        .show(&view, |view| verdict(view) + &sites_table(&view.sites) + &baseline(view))?;
+    Out { json: out.json || args.inventory }.show(&view, |view| {
+        verdict(view)
+            + &sites_table(&view.sites)
+            + &baseline(view)
+            + &view.commit_cost.as_ref().map(commit_cost).unwrap_or_default()
+    })?;
     if view.movable { Ok(()) } else { Err(CliError::Exit(1)) }
 }
 
 fn baseline(view: &CheckView) -> String {
     let present = view.baseline.iter().map(|baseline| format!("its baseline is {baseline}"));
     present.chain(baseline_remedy(view)).map(|line| format!("\n{line}\n")).collect()
+}
+
+fn commit_cost(CommitCostView { applies, standby_name, round_trip_us }: &CommitCostView) -> String {
+    let subject = if *applies {
+        "each commit waits"
+    } else {
+        "with `--on-site-loss restart` or `resume`, each commit would wait"
+    };
+    let time = round_trip_us.map(|micros| format!(" ({:.1} ms)", f64::from(micros) / 1e3)).unwrap_or_default();
+    format!("\n{subject} for a round trip to {standby_name}{time}, and for that site's disk\n")
 }
 
 fn verdict(view: &CheckView) -> String {

@@ -147,6 +147,23 @@ fn a_site_without_userfaultfd_takes_pre_copy_and_predicts_its_downtime() {
 }
 
 #[test]
+fn a_far_standby_is_left_out_unless_it_is_the_nearest_on_another_network() {
+    let mut bench = owner((6, 12), traits(&[]), false);
+    for (n, micros) in [(1, 400), (2, 5_000), (3, 30_000)] {
+        bench.hears_machine(n, (6, 12), Some(traits(&[])));
+        bench.site.sample_round_trip(site(n), micros);
+    }
+    let near = |bench: &Bench| {
+        let mut candidates = vec![site(1), site(2), site(3)];
+        bench.site.retain_near_standbys(&mut candidates);
+        candidates
+    };
+    assert_eq!(near(&bench), [site(1), site(2)]);
+    bench.site.peers.get_mut(&site(3)).unwrap().capacity.network = Text::clipped("elsewhere");
+    assert_eq!(near(&bench), [site(1), site(2), site(3)]);
+}
+
+#[test]
 fn a_standby_stops_fitting_when_its_machine_changes() {
     let mut bench = owner((6, 12), traits(&[]), false);
     let candidates = |bench: &Bench, recovery| bench.site.standby_candidates(bench.now, &id(1), recovery).unwrap().1;

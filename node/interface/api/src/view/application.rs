@@ -54,6 +54,20 @@ pub struct CheckView {
     /// The baseline with which it would reach more of those sites, or return from more, after a restart at its site.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub advised_baseline: Option<String>,
+    /// What each of its commits waits for under `restart` or `resume`. Absent if no site could be its standby.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub commit_cost: Option<CommitCostView>,
+}
+
+/// The round trip for which a reply waits after a sync, besides the standby's disk.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct CommitCostView {
+    /// Whether the container's replies wait now.
+    pub applies: bool,
+    /// The name of its standby, or else of the site that would probably get that role.
+    pub standby_name: String,
+    /// The measured round trip to that site, in microseconds.
+    pub round_trip_us: Option<u32>,
 }
 
 /// The files and connections that count in a predicted downtime.

@@ -6,11 +6,12 @@ use std::time::Duration;
 use godwit_api::caller::Caller;
 use godwit_api::error::ApiProblem;
 use godwit_api::operation::{Operation, Target};
-use godwit_api::view::{CheckView, DataView, ObstacleView, SpecView, StatsView, UsageView};
+use godwit_api::view::{CheckView, CommitCostView, DataView, ObstacleView, SpecView, StatsView, UsageView};
 use godwit_checkpoint::inventory::{Obstacle, ObstacleKind};
 use godwit_containers::Movability;
 use godwit_containers::traits::LifecycleOps;
 use godwit_daemon_core::activity::{Activity, Request};
+use godwit_daemon_core::loop_core::LoopCore;
 use godwit_daemon_core::passages;
 use godwit_daemon_core::problem::{engine, unknown};
 use godwit_daemon_routing::zones::zone;
@@ -21,6 +22,7 @@ use godwit_protocol::cluster::PodHome;
 use godwit_protocol::container::Kind;
 use godwit_protocol::device::MoveWay;
 use godwit_protocol::hosting::DefinedBy;
+use godwit_protocol::protection::Recovery;
 use godwit_protocol::site::DataFootprint;
 use godwit_protocol::{ContainerId, Millis, Time};
 
@@ -28,6 +30,22 @@ use super::Commands;
 
 /// A check's longest wait for the measurements of its container: enough to walk a million files.
 const MEASURING: Duration = Duration::from_secs(10);
+
+fn commit_cost(core: &LoopCore, container: &ContainerId) -> Option<CommitCostView> {
+    let state = core.ledger.state();
+    let leader = state.leader(container);
+    let likely = || {
+        let (_, mut able) = core.site.standby_candidates(now(), &leader, Recovery::Restart)?;
+        core.site.retain_near_standbys(&mut able);
+        able.first().copied().filter(|_| state.quorum().spare() > 0)
+    };
+    let standby = state.standby(&leader).map(|standby| standby.site).or_else(likely)?;
+    Some(CommitCostView {
+        applies: state.keeps_writes(&leader),
+        standby_name: core.context.name_of(&standby),
+        round_trip_us: core.site.round_trip_us(&core.context.me, &standby),
+    })
+}
 
 impl Commands {
     /// Combines a container's resource use, as its owner reports it, with its name and limits from the ledger.
@@ -114,6 +132,7 @@ impl Commands {
             sites,
             baseline,
             advised_baseline,
+            commit_cost: self.event_loop.core(move |core| commit_cost(core, &container)).await?,
             inventory: found
                 .inventory
                 .map(serde_json::to_value)

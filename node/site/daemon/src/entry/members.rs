@@ -12,12 +12,10 @@ use godwit_ledger::state::{Container, State};
 use godwit_protocol::container::Kind;
 use godwit_protocol::fleet::Rule;
 use godwit_protocol::record::fleet::Stage;
+use godwit_protocol::site::about_as_near;
 use godwit_protocol::{ContainerId, SiteId};
 
 use super::heartbeats::Heartbeats;
-
-/// Sites within twice the shortest round trip and this much, in microseconds, count as equally near.
-const NEAR_US: u32 = 5_000;
 
 /// A member's fitness for new connections, the best first. Only the best that any member has counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -99,7 +97,7 @@ impl Candidates {
         let best = self.best();
         let fit = || self.0.iter().filter(|one| Some(one.fitness) == best);
         let nearest = fit().map(|one| one.round_trip_us).min().flatten();
-        let bound = nearest.map(|nearest| nearest.saturating_mul(2).saturating_add(NEAR_US));
+        let bound = nearest.map(about_as_near);
         fit().filter(|one| one.round_trip_us <= bound).collect()
     }
 
