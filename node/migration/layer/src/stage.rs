@@ -25,6 +25,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use godwit_os::write_back::{start_write_back, write_back};
 use godwit_protocol::Hash;
 use rustix::fs::{AtFlags, FallocateFlags, FileType, Mode, OFlags};
 use rustix::io::Errno;
@@ -249,10 +250,10 @@ impl Stage {
         // Not where it is mounted: an overlay has no pages of its own to write.
         let tree = open_root(&self.place)?;
         let open = |path: &LayerPath| files::open_regular(&tree, path).ok();
-        paths.iter().filter_map(open).for_each(|file| files::start_write_back(&file));
+        paths.iter().filter_map(open).for_each(|file| start_write_back(&file));
         for path in &paths {
             if let Some(file) = open(path) {
-                files::write_back(&file).map_err(self.io("write back", path))?;
+                write_back(&file).map_err(self.io("write back", path))?;
             }
         }
         Ok(())

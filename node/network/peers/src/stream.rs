@@ -88,6 +88,8 @@ pub enum Protocol {
     Probe,
     /// The synced writes of one container, for its standby.
     Writes,
+    /// As [`Self::Command`], with the bytes of a session outside JSON.
+    RawCommand,
 }
 
 /// The version of every protocol that all releases speak.
@@ -177,6 +179,7 @@ impl Protocol {
             Self::News => "news",
             Self::Probe => "probe",
             Self::Writes => "writes",
+            Self::RawCommand => "raw-command",
         }
     }
 
@@ -199,7 +202,7 @@ impl Protocol {
             Self::Packet => 8,
             Self::Pull | Self::Volume => 24,
             // Followed logs and exec sessions hold theirs.
-            Self::Command => 64,
+            Self::Command | Self::RawCommand => 64,
             Self::States | Self::Endings | Self::Proposal | Self::Keep | Self::Clock | Self::Twin => 4,
             Self::Join | Self::Summaries | Self::Probe => 2,
             // Each protected container holds one.

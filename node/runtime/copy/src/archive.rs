@@ -205,7 +205,7 @@ pub(super) fn put(
         EntryType::Directory => drop(tree.put_directory(path, attributes, xattrs)?),
         _ if tree.must_be_directory && path.as_os_str().is_empty() => return Err(rustix::io::Errno::NOTDIR.into()),
         EntryType::Symlink => tree.put_link(path, &entry.link_name()?.unwrap_or_default(), attributes)?,
-        EntryType::Regular => tree.put_file(path, (entry, size), attributes, xattrs, |_| Ok(()))?,
+        EntryType::Regular => tree.put_file(path, (entry, size), attributes, xattrs, || Ok(()))?,
         _ => return Err(io::Error::other("only directories, regular files and symbolic links are copied")),
     }
     Ok(None)

@@ -106,7 +106,7 @@ fn unpack(content: &str, place: &Path, total: &mut Unpacked) -> io::Result<FileT
             // The engine would bind the target of a link on the host.
             _ if path.as_os_str().is_empty() => Err(io::ErrorKind::NotADirectory.into()),
             EntryType::Symlink => tree.put_link(&path, &entry.link_name()?.unwrap_or_default(), kept),
-            EntryType::Regular => tree.put_file(&path, (entry, size), kept, None, |_| Ok(())),
+            EntryType::Regular => tree.put_file(&path, (entry, size), kept, None, || Ok(())),
             _ => Err(unsupported()),
         }
     })?;
@@ -131,7 +131,7 @@ fn make_mount_point(tree: &FileTree<'_>, path: &Path, is_file: bool) -> io::Resu
         match tree.find(&made)? {
             Some(_) => {}
             None if is_file && made == path => {
-                tree.put_file(path, (&mut io::empty(), 0), MOUNT_POINT, None, |_| Ok(()))?
+                tree.put_file(path, (&mut io::empty(), 0), MOUNT_POINT, None, || Ok(()))?
             }
             None => drop(tree.put_directory(&made, MOUNT_POINT, None)?),
         }

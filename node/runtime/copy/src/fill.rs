@@ -11,6 +11,7 @@
 //! Invariant: an entry is replaced or removed only if its content is that of the last fill. Where a container can write,
 //! nothing but an empty directory is removed.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs::FileType;
@@ -227,7 +228,7 @@ pub fn fill(volume: &FileRoot, input: &mut dyn BufRead, bytes_max: u64, budget: 
     let (record, json) = (volume.entry(APPLIED, budget)?.locked(), serde_json::to_vec(&host)?);
     let attributes =
         FileAttributes { modified: godwit_options::clock::system().0 / 1000, ..FileAttributes::roots(0o600) };
-    record.put_file(Path::new(""), (&mut &json[..], json.len() as u64), attributes, None, |_| record.sync())?;
+    record.put_file(Path::new(""), (&mut &json[..], json.len() as u64), attributes, None, || record.sync())?;
     volume.directory.sync_all().map(|()| steps.plan)
 }
 
@@ -349,8 +350,13 @@ impl FillSteps {
                     expect(path, seen).and_then(|()| tree.put_link(path, &to.0, *attributes))
                 }
                 Some(FileContent::File(size, hash)) => {
-                    tree.put_file(path, (&mut *contents, *size), *attributes, xattrs, |got| {
-                        if got.to_string() == *hash { expect(path, seen) } else { Err(changed()) }
+                    let hasher = RefCell::default();
+                    tree.put_file(path, (&mut Hashing(&mut *contents, &hasher), *size), *attributes, xattrs, || {
+                        if hasher.borrow().finalize().to_string() == *hash {
+                            expect(path, seen)
+                        } else {
+                            Err(changed())
+                        }
                     })
                 }
                 Some(FileContent::Fifo) => expect(path, seen).and_then(|()| tree.put_fifo(path, *attributes, xattrs)),
@@ -384,5 +390,16 @@ fn merged(host: FileAttributes, last: Option<FileAttributes>, present: Option<Fi
         mode: if last.is_some_and(|last| last.mode == present.mode) { host.mode } else { present.mode },
         owner: if last.is_some_and(|last| last.owner == present.owner) { host.owner } else { present.owner },
         ..host
+    }
+}
+
+/// Hashes what is read through it.
+struct Hashing<'a>(&'a mut dyn Read, &'a RefCell<blake3::Hasher>);
+
+impl Read for Hashing<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let length = self.0.read(buffer)?;
+        self.1.borrow_mut().update(&buffer[..length]);
+        Ok(length)
     }
 }

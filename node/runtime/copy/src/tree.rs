@@ -9,6 +9,7 @@ use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
 use std::path::{Component, Path, PathBuf};
 
 use godwit_options::volume::CONTENT;
+use godwit_os::write_back::start_write_back;
 use nix::sys::statfs::{self, fstatfs};
 use rustix::fs::{
     AtFlags, CWD, Mode, OFlags, ResolveFlags, Timespec, Timestamps, UTIME_OMIT, mkdirat, mknodat, openat, openat2,
@@ -21,6 +22,9 @@ use super::xattrs::Xattrs;
 
 /// The bytes that are read, charged and written at once.
 const CHUNK: usize = 64 << 10;
+
+/// The disk starts writing a file after each so many bytes, so that little is left for the sync at the end.
+const WRITE_BACK: u64 = 8 << 20;
 
 /// Each level of a walk holds a descriptor.
 pub(super) const DEPTH_MAX: usize = 128;
@@ -392,14 +396,14 @@ impl FileTree<'_> {
         })
     }
 
-    /// Writes a file of this size. Unless it is mounted, it replaces the old one at once, and only if `approve` accepts its hash.
+    /// Writes a file of this size. Unless it is mounted, it replaces the old one at once, and only if `approve` succeeds after the writing.
     pub(super) fn put_file(
         &self,
         path: &Path,
         (content, size): (&mut dyn Read, u64),
         attributes: FileAttributes,
         xattrs: Option<&Xattrs>,
-        approve: impl FnOnce(blake3::Hash) -> io::Result<()>,
+        approve: impl FnOnce() -> io::Result<()>,
     ) -> io::Result<()> {
         let overwrite = |old: TreeEntry, content: &mut dyn Read| {
             let file = old.open(true)?;
@@ -416,7 +420,7 @@ impl FileTree<'_> {
         self.replace(path, |above, name| {
             let flags = OFlags::RDWR | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
             let mut new = File::from(openat(above, name, flags, Mode::RUSR | Mode::WUSR)?);
-            approve(self.write(&new, content, size)?)?;
+            self.write(&new, content, size).and_then(|()| approve())?;
             match old.filter(|_| self.is_bound && path.as_os_str().is_empty()) {
                 Some(old) => new.rewind().and_then(|()| overwrite(old, &mut new)).map(|()| false),
                 None => attributes.finish(&new, xattrs).map(|()| true),
@@ -425,18 +429,22 @@ impl FileTree<'_> {
     }
 
     /// Leaves holes for zeros.
-    fn write(&self, file: &File, content: &mut dyn Read, size: u64) -> io::Result<blake3::Hash> {
-        let (mut buffer, mut hasher) = (vec![0; CHUNK], blake3::Hasher::new());
-        while hasher.count() < size {
-            let chunk = &mut buffer[..usize::try_from(size - hasher.count()).map_or(CHUNK, |rest| rest.min(CHUNK))];
+    fn write(&self, file: &File, content: &mut dyn Read, size: u64) -> io::Result<()> {
+        let length_at = |offset: u64| usize::try_from(size - offset).map_or(CHUNK, |rest| rest.min(CHUNK));
+        let (mut buffer, mut ends_in_hole) = (vec![0; length_at(0)], false);
+        for offset in (0..size).step_by(CHUNK) {
+            let chunk = &mut buffer[..length_at(offset)];
             content.read_exact(chunk)?;
-            if chunk.iter().any(|byte| *byte != 0) {
+            ends_in_hole = chunk.iter().all(|byte| *byte == 0);
+            if !ends_in_hole {
                 (self.budget)(file, chunk.len() as u64)?;
-                file.write_all_at(chunk, hasher.count())?;
+                file.write_all_at(chunk, offset)?;
             }
-            hasher.update(chunk);
+            if offset > 0 && offset.is_multiple_of(WRITE_BACK) {
+                start_write_back(file);
+            }
         }
-        file.set_len(size).map(|()| hasher.finalize())
+        if ends_in_hole { file.set_len(size) } else { Ok(()) }
     }
 
     /// Makes an entry under a temporary name, and renames it if `make` returns true.

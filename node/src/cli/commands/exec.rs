@@ -6,9 +6,8 @@ use std::time::Duration;
 
 use clap::Args;
 use futures::{FutureExt, StreamExt};
-use godwit_api::view::{Base64, Exec, ExecInput, ExecOutput, TerminalSize};
-use godwit_project::client::ApiClient;
-use godwit_project::client::stream::{CHUNK, LINES_MAX, line};
+use godwit_api::view::{Base64, Exec, ExecInput, ExecOutput, TerminalSize, json_line};
+use godwit_project::client::{ApiClient, LINES_MAX};
 use godwit_project::deployment::text::{plain, too_long};
 use godwit_project::terminal::error::{ApiError, CliError};
 use godwit_project::terminal::input;
@@ -65,7 +64,7 @@ pub async fn exec(api: &ApiClient, args: ExecArgs, out: Out) -> Result<(), CliEr
         terminal: args.tty.then(terminal_size),
     };
     let (lines, request) = mpsc::channel(LINES_MAX);
-    drop(lines.try_send(line(&exec)));
+    drop(lines.try_send(json_line(&exec)));
     let body = reqwest::Body::wrap_stream(ReceiverStream::new(request).map(Ok::<_, Infallible>));
     let path = ["v1", "containers", &args.container, "exec"];
     let mut output = api.exchange_lines::<ExecOutput>(&path, &[], body, "output of the command").await?;
@@ -106,7 +105,7 @@ fn print(mut to: impl Write, data: &Base64) -> Result<(), CliError> {
 
 /// Sends the standard input until its end. After a read error it sends no end, which would mark the input as complete.
 fn send_stdin(lines: &mpsc::Sender<String>) -> io::Result<()> {
-    let mut buffer = vec![0; CHUNK];
+    let mut buffer = vec![0; Base64::CHUNK];
     loop {
         let input = match io::stdin().read(&mut buffer) {
             Err(error) if matches!(error.kind(), io::ErrorKind::Interrupted | io::ErrorKind::WouldBlock) => {
@@ -117,7 +116,7 @@ fn send_stdin(lines: &mpsc::Sender<String>) -> io::Result<()> {
             Ok(0) => ExecInput::Eof,
             Ok(length) => ExecInput::Stdin { data: Base64(buffer[..length].to_vec()) },
         };
-        if lines.blocking_send(line(&input)).is_err() || matches!(input, ExecInput::Eof) {
+        if lines.blocking_send(input.to_line()).is_err() || matches!(input, ExecInput::Eof) {
             return Ok(());
         }
     }
@@ -126,7 +125,7 @@ fn send_stdin(lines: &mpsc::Sender<String>) -> io::Result<()> {
 async fn send_sizes(lines: mpsc::Sender<String>) {
     let Ok(mut changes) = signal(SignalKind::window_change()) else { return };
     while changes.recv().await.is_some() {
-        drop(lines.send(line(&ExecInput::Resize { size: terminal_size() })).await);
+        drop(lines.send(ExecInput::Resize { size: terminal_size() }.to_line()).await);
     }
 }
 

@@ -8,6 +8,7 @@ pub mod namespace;
 pub mod pipe;
 pub mod race;
 pub mod text;
+pub mod write_back;
 
 use rustix::time::{ClockId, clock_gettime};
 

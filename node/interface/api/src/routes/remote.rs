@@ -116,8 +116,7 @@ pub(super) async fn session(
     let output = start(input).within(STOP_WAIT).await?;
     let (response, items) = mpsc::channel(LINES_MAX);
     tokio::spawn(relay(lines, sender, output, response, api.stopping.clone()));
-    // These values always serialize.
-    let line = |item: ExecOutput| Ok::<_, Infallible>(serde_json::to_string(&item).unwrap_or_default() + "\n");
+    let line = |item: ExecOutput| Ok::<_, Infallible>(item.to_line());
     let body = axum::body::Body::from_stream(ReceiverStream::new(items).map(line));
     Ok(([(CONTENT_TYPE, "application/x-ndjson")], body).into_response())
 }

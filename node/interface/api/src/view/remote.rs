@@ -1,6 +1,10 @@
 //! A container's current use, and exec sessions.
 
-use data_encoding::BASE64;
+use std::sync::LazyLock;
+
+use base64::Engine;
+use base64::engine::Simd;
+use base64::engine::general_purpose::PAD;
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::{Bytes, ContainerId, MilliCpu, SiteId};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
@@ -8,6 +12,8 @@ use utoipa::ToSchema;
 
 use super::{MAX_ARGUMENTS, MAX_ENV, UsageView};
 use crate::error::{ApiProblem, Kind};
+
+static BASE64: LazyLock<Simd> = LazyLock::new(|| Simd::standard(PAD));
 
 /// A container's current use, as its site measures it, and its limits.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -109,6 +115,17 @@ pub enum ExecInput {
     },
 }
 
+impl ExecInput {
+    /// This input as a line of JSON.
+    #[must_use]
+    pub fn to_line(&self) -> String {
+        match self {
+            Self::Stdin { data } => data.to_line("stdin"),
+            _ => json_line(self),
+        }
+    }
+}
+
 /// A line of an exec response; `kind` names its variant. The last is `exit` or `error`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(tag = "kind", rename_all = "kebab-case")]
@@ -139,9 +156,39 @@ pub enum ExecOutput {
     KeepAlive,
 }
 
+impl ExecOutput {
+    /// This output as a line of JSON.
+    #[must_use]
+    pub fn to_line(&self) -> String {
+        match self {
+            Self::Stdout { data } => data.to_line("stdout"),
+            _ => json_line(self),
+        }
+    }
+}
+
+/// A value as a line of a session's request or response.
+pub fn json_line(value: &impl Serialize) -> String {
+    // These values always serialize.
+    serde_json::to_string(value).unwrap_or_default() + "\n"
+}
+
 /// Bytes that are a Base64 string in JSON.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Base64(pub Vec<u8>);
+
+impl Base64 {
+    /// The most bytes that Godwit puts into one line of a session. Encoded, they fit into [`crate::body::BODY_MAX`].
+    pub const CHUNK: usize = 64 << 10;
+
+    /// Bypasses `serde_json`, whose search for characters to escape takes longer than the rest of a copy.
+    fn to_line(&self, kind: &str) -> String {
+        let mut line = format!(r#"{{"kind":"{kind}","data":""#);
+        line.reserve(self.0.len().div_ceil(3) * 4 + 3);
+        BASE64.encode_string(&self.0, &mut line);
+        line + "\"}\n"
+    }
+}
 
 impl Serialize for Base64 {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
@@ -152,5 +199,21 @@ impl Serialize for Base64 {
 impl<'de> Deserialize<'de> for Base64 {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         BASE64.decode(String::deserialize(deserializer)?.as_bytes()).map(Self).map_err(de::Error::custom)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_line_of_bytes_is_the_one_that_serde_writes() {
+        for length in [0, 1, 2, 255, Base64::CHUNK] {
+            let data = Base64((0..=u8::MAX).cycle().take(length).collect());
+            let (input, output) = (ExecInput::Stdin { data: data.clone() }, ExecOutput::Stdout { data });
+            assert_eq!([input.to_line(), output.to_line()], [json_line(&input), json_line(&output)]);
+            assert_eq!(serde_json::from_str::<ExecInput>(&input.to_line()).unwrap(), input);
+            assert!(input.to_line().len() < crate::body::BODY_MAX);
+        }
     }
 }

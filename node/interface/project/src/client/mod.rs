@@ -9,7 +9,6 @@ pub mod images;
 pub mod login;
 pub mod profiles;
 pub mod records;
-pub mod stream;
 pub mod vehicles;
 pub mod volumes;
 
@@ -45,6 +44,9 @@ const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
 /// A line of a stream is one event or one log line.
 const LINE_MAX: usize = 4 * 1024 * 1024;
+
+/// The lines of a streamed request that wait for the connection.
+pub const LINES_MAX: usize = 4;
 
 /// A site's API.
 #[derive(Clone)]

@@ -5,14 +5,13 @@ use std::io::{self, BufRead, BufWriter, Write};
 
 use bytes::Bytes;
 use futures::StreamExt;
-use godwit_api::view::{Base64, ExecInput, ExecOutput, FileAction};
+use godwit_api::view::{Base64, ExecInput, ExecOutput, FileAction, json_line};
 use godwit_protocol::SiteId;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::io::{StreamReader, SyncIoBridge};
 
-use crate::client::stream::{CHUNK, LINES_MAX, line};
-use crate::client::{ApiClient, volumes};
+use crate::client::{ApiClient, LINES_MAX, volumes};
 use crate::terminal::error::{ApiError, CliError};
 use crate::terminal::output::Out;
 
@@ -52,7 +51,7 @@ impl RemoteFiles {
         out: Out,
     ) -> Result<T, CliError> {
         let ((lines, request), (data, received)) = (mpsc::channel(LINES_MAX), mpsc::channel(LINES_MAX));
-        drop(lines.try_send(line(action)));
+        drop(lines.try_send(json_line(action)));
         let body = reqwest::Body::wrap_stream(ReceiverStream::new(request).map(Ok::<_, Infallible>));
         let path = ["v1", self.collection, &self.name, "files"];
         let mut output = api.exchange_lines::<ExecOutput>(&path, &self.query, body, "files").await?;
@@ -62,7 +61,7 @@ impl RemoteFiles {
         }
         let reader = SyncIoBridge::new(StreamReader::new(ReceiverStream::new(received).map(Ok::<_, io::Error>)));
         let mut reader = bar.wrap_read(reader);
-        let mut writer = BufWriter::with_capacity(CHUNK, bar.wrap_write(RequestWriter(lines.clone())));
+        let mut writer = BufWriter::with_capacity(Base64::CHUNK, bar.wrap_write(RequestWriter(lines.clone())));
         let local = tokio::task::spawn_blocking(move || {
             work(&mut reader, &mut writer).and_then(|result| writer.flush().map(|()| result))
         });
@@ -100,8 +99,8 @@ struct RequestWriter(mpsc::Sender<String>);
 
 impl Write for RequestWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let chunk = &bytes[..bytes.len().min(CHUNK)];
-        let sent = self.0.blocking_send(line(&ExecInput::Stdin { data: Base64(chunk.to_vec()) }));
+        let chunk = &bytes[..bytes.len().min(Base64::CHUNK)];
+        let sent = self.0.blocking_send(ExecInput::Stdin { data: Base64(chunk.to_vec()) }.to_line());
         sent.map(|()| chunk.len()).map_err(|_| io::ErrorKind::BrokenPipe.into())
     }
 

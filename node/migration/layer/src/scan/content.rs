@@ -5,6 +5,7 @@ use std::fs::File;
 use std::ops::Range;
 use std::sync::Arc;
 
+use godwit_os::write_back::{start_write_back, write_back};
 use godwit_protocol::Hash;
 use rustix::fs::{Statx, StatxAttributes};
 
@@ -61,7 +62,7 @@ impl Round<'_> {
         if self.moment == Moment::Running {
             // All of them first, so that the disk has a queue to work on.
             self.each(&unread, |_, one| {
-                files::open_regular(&self.scanner.root, &one.path).map(|file| files::start_write_back(&file)).ok()
+                files::open_regular(&self.scanner.root, &one.path).map(|file| start_write_back(&file)).ok()
             });
         }
         let prepared = self.each(&unread, |_, one| self.prepare(one));
@@ -100,7 +101,7 @@ impl Round<'_> {
         let (Found { path, id, .. }, limits) = (found, &self.scanner.limits);
         let Some(file) = self.open(found)? else { return Ok(None) };
         if self.moment == Moment::Running {
-            files::write_back(&file).map_err(self.io("write back", path))?;
+            write_back(&file).map_err(self.io("write back", path))?;
         }
         let meta = files::stat_fd(&file).map_err(self.io("read", path))?;
         let size = meta.stx_size;

@@ -5,6 +5,7 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::{FileExt, MetadataExt};
 
+use godwit_os::write_back::write_back;
 use rustix::fs::{FallocateFlags, Mode, OFlags, fallocate, fchmod, fcntl_setfl, openat};
 use rustix::mm::ProtFlags;
 use rustix::mount::{
@@ -54,7 +55,7 @@ pub fn prove_writes(events: &Subscription, directory: &OwnedFd) -> io::Result<()
     let file = scratch_file(directory)?;
     let inode = file.metadata()?.ino();
     let expect = |what, cells: &[u64], change: &dyn Fn() -> io::Result<()>| {
-        files::write_back(&file)?;
+        write_back(&file)?;
         expect(events, inode, what, cells, change)
     };
     let cell = APART / CHUNK;

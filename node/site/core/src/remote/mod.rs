@@ -101,18 +101,20 @@ impl Remote {
     ) -> (Arc<Self>, mpsc::UnboundedReceiver<Execution>) {
         let (executions, queue) = mpsc::unbounded_channel();
         let this = Arc::new(Self { context, check_addressee, executions });
-        // The endpoint owns this closure, and `this` owns the endpoint.
-        let weak = Arc::downgrade(&this);
-        this.context.net.serve(Protocol::Command, move |sender, stream| {
-            let this = weak.upgrade();
-            async move {
-                if let Some(this) = this
-                    && let Err(error) = this.accept(sender, stream).await
-                {
-                    debug!(from = %sender.short(), %error, "a command's stream broke");
+        for protocol in [Protocol::RawCommand, Protocol::Command] {
+            // The endpoint owns this closure, and `this` owns the endpoint.
+            let weak = Arc::downgrade(&this);
+            this.context.net.serve(protocol, move |sender, stream| {
+                let this = weak.upgrade();
+                async move {
+                    if let Some(this) = this
+                        && let Err(error) = this.accept(sender, stream, protocol).await
+                    {
+                        debug!(from = %sender.short(), %error, "a command's stream broke");
+                    }
                 }
-            }
-        });
+            });
+        }
         (this, queue)
     }
 

@@ -17,14 +17,13 @@ use godwit_options::error::chain;
 use godwit_os::deadline::scaled;
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::{ContainerId, Hash, Signed, SiteId, encode};
-use serde::Serialize;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_util::codec::{FramedRead, FramedWrite, LengthDelimitedCodec};
 use tracing::{debug, warn};
 
-use super::wire::{self, BadCommand, Command, FRAME_MAX, Frame, REQUEST_MAX};
+use super::wire::{self, BadCommand, Command, FRAME_MAX, Frame, Message, REQUEST_MAX, json};
 use super::{QUEUE_MAX, Remote, Session};
 use crate::admission::command_user;
 
@@ -64,8 +63,13 @@ impl Remote {
         let tenant = caller.tenant.as_deref().map(Text::new).transpose().map_err(too_large)?;
         let mandate = self.context.mandate();
 
-        let mut stream =
-            self.context.net.open(site, Protocol::Command).await.map_err(|error| unopened(&name, &error))?;
+        let (opened, protocol) = match self.context.net.open(site, Protocol::RawCommand).await {
+            Err(OpenError::Unsupported { .. }) => {
+                (self.context.net.open(site, Protocol::Command).await, Protocol::Command)
+            }
+            opened => (opened, Protocol::RawCommand),
+        };
+        let mut stream = opened.map_err(|error| unopened(&name, &error))?;
         let mut nonce = Hash::ZERO;
         let read = timeout(scaled(HANDSHAKE), stream.read_exact(&mut nonce.0)).await;
         read.ok().and_then(Result::ok).ok_or_else(|| unreachable(&name))?;
@@ -80,7 +84,7 @@ impl Remote {
         tokio::spawn(async move {
             tokio::select! {
                 () = out.closed() => {}
-                () = write_inputs(writer, signed.into(), inputs) => {}
+                () = write_inputs(writer, signed.into(), inputs, protocol) => {}
                 problem = read_frames(reader, &out, &name) => drop(out.send(Frame::Problem(problem)).await),
             }
         });
@@ -88,7 +92,12 @@ impl Remote {
     }
 
     /// Serves the command on a member's stream.
-    pub(super) async fn accept(self: Arc<Self>, sender: SiteId, mut stream: PeerStream) -> io::Result<()> {
+    pub(super) async fn accept(
+        self: Arc<Self>,
+        sender: SiteId,
+        mut stream: PeerStream,
+        protocol: Protocol,
+    ) -> io::Result<()> {
         greet(&mut stream).await?;
         let nonce = Hash(rand::random());
         stream.write_all(&nonce.0).await?;
@@ -100,7 +109,7 @@ impl Remote {
         let mut reading = pin!(read_inputs(reader, input));
         tokio::select! {
             () = &mut reading => return Ok(()),
-            written = write_frames(&mut writer, frames) => written?,
+            written = write_frames(&mut writer, frames, protocol) => written?,
         }
         // Wait for the sender to close the stream, because a reset could discard the last frame.
         Ok(timeout(scaled(HANDSHAKE), reading).await?)
@@ -140,11 +149,6 @@ fn split(stream: PeerStream, read_max: usize, write_max: usize) -> (Reader, Writ
     (FramedRead::new(read, framing(read_max)), FramedWrite::new(write, framing(write_max)))
 }
 
-fn json(value: &impl Serialize) -> Bytes {
-    // Operations, frames and inputs always serialize.
-    serde_json::to_vec(value).unwrap_or_default().into()
-}
-
 /// Lets the runtime poll its sockets and timers after a large frame was encoded or decoded. A copy always has a next frame, and
 /// on a busy machine would hold up the connection's keep-alives for seconds.
 async fn yield_after(bytes: usize) {
@@ -154,13 +158,13 @@ async fn yield_after(bytes: usize) {
 }
 
 /// Writes the command and its inputs. It never returns, because closing the stream would cancel the command.
-async fn write_inputs(mut writer: Writer, command: Bytes, mut inputs: mpsc::Receiver<ExecInput>) {
+async fn write_inputs(mut writer: Writer, command: Bytes, mut inputs: mpsc::Receiver<ExecInput>, protocol: Protocol) {
     let mut next = Some(command);
     while let Some(bytes) = next {
         yield_after(bytes.len()).await;
         // `read_frames` reports a broken stream.
         drop(writer.send(bytes).await);
-        next = inputs.recv().await.map(|input| json(&input));
+        next = inputs.recv().await.map(|input| input.encode(protocol));
     }
     std::future::pending().await
 }
@@ -168,7 +172,7 @@ async fn write_inputs(mut writer: Writer, command: Bytes, mut inputs: mpsc::Rece
 /// Passes the addressee's frames on until the stream fails.
 async fn read_frames(mut reader: Reader, out: &mpsc::Sender<Frame>, name: &str) -> ApiProblem {
     while let Ok(Some(Ok(bytes))) = timeout(scaled(SILENCE), reader.next()).await {
-        let frame = match serde_json::from_slice(&bytes) {
+        let frame = match Frame::decode(&bytes) {
             Ok(Frame::KeepAlive) => continue,
             Ok(Frame::Problem(problem)) => Frame::Problem(quoted(&problem, name)),
             Ok(Frame::Exec(ExecOutput::Error { problem })) => Frame::Problem(quoted(&problem, name)),
@@ -198,16 +202,16 @@ fn quoted(problem: &ApiProblem, name: &str) -> ApiProblem {
 /// Reads inputs until the sender closes the stream, or sends something else.
 async fn read_inputs(mut reader: Reader, input: mpsc::Sender<ExecInput>) {
     while let Some(Ok(bytes)) = reader.next().await
-        && let Ok(next) = serde_json::from_slice(&bytes)
+        && let Ok(next) = ExecInput::decode(&bytes)
     {
         drop(input.send(next).await);
         yield_after(bytes.len()).await;
     }
 }
 
-async fn write_frames(writer: &mut Writer, mut frames: mpsc::Receiver<Frame>) -> io::Result<()> {
+async fn write_frames(writer: &mut Writer, mut frames: mpsc::Receiver<Frame>, protocol: Protocol) -> io::Result<()> {
     while let Some(frame) = timeout(KEEP_ALIVE, frames.recv()).await.unwrap_or(Some(Frame::KeepAlive)) {
-        let bytes = json(&frame);
+        let bytes = frame.encode(protocol);
         yield_after(bytes.len()).await;
         if frames.is_empty() {
             writer.send(bytes).await?;
@@ -244,6 +248,16 @@ fn unreachable(name: &str) -> ApiProblem {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_sessions_bytes_are_json_only_for_a_site_without_raw_commands() {
+        let frame = Frame::of_data(godwit_api::view::Base64(b"{}".to_vec()));
+        let json = &br#"{"exec":{"kind":"stdout","data":"e30="}}"#[..];
+        for (protocol, bytes) in [(Protocol::Command, json), (Protocol::RawCommand, b"\0{}")] {
+            assert_eq!(frame.encode(protocol), bytes);
+            assert_eq!(Frame::decode(bytes).unwrap(), frame);
+        }
+    }
 
     #[test]
     fn another_sites_problem_cannot_control_the_terminal_or_sign_the_user_out() {

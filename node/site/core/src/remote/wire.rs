@@ -10,17 +10,21 @@
 //!
 //! The nonce makes a command worthless on any other stream, so the addressee needs neither a clock nor a memory of earlier
 //! commands. Closing the stream cancels the command. Operations, frames and inputs are JSON, so that a later release can add
-//! variants and fields.
+//! variants and fields. On a `raw-command` stream, which sites of 0.4.0 lack, a zero byte precedes bytes of a session's standard
+//! input or output instead.
 
+use bytes::Bytes;
 use godwit_api::error::ApiProblem;
 pub use godwit_api::error::UNKNOWN_COMMAND;
 use godwit_api::operation::Local;
 pub use godwit_api::operation::{Cursor, Operation};
-use godwit_api::view::{ExecOutput, LogLine};
+use godwit_api::view::{Base64, ExecInput, ExecOutput, LogLine};
+use godwit_net::Protocol;
 use godwit_protocol::actor::Actor;
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::operator::{Home, Mandate, TenantName};
 use godwit_protocol::{ContainerId, Hash, MeshId, Signable, Signed, SiteId, Verified, decode};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::admission::Principal;
@@ -116,6 +120,56 @@ pub enum Frame {
     /// The answer to [`Operation::BackUp`], which is never sent to another site.
     #[serde(skip)]
     File(Local<godwit_api::download::Download>),
+}
+
+/// The first byte of a message with a session's bytes. No JSON begins with it.
+const RAW: u8 = 0;
+
+/// A message that follows the command, in either direction.
+pub(super) trait Message: Serialize + DeserializeOwned {
+    /// The bytes of the standard input or output, if it has those.
+    fn data(&self) -> Option<&Base64>;
+
+    fn of_data(data: Base64) -> Self;
+
+    fn encode(&self, protocol: Protocol) -> Bytes {
+        match self.data().filter(|_| protocol == Protocol::RawCommand) {
+            Some(data) => [&[RAW], &data.0[..]].concat().into(),
+            None => json(self),
+        }
+    }
+
+    fn decode(bytes: &[u8]) -> serde_json::Result<Self> {
+        match bytes {
+            [RAW, data @ ..] => Ok(Self::of_data(Base64(data.to_vec()))),
+            _ => serde_json::from_slice(bytes),
+        }
+    }
+}
+
+impl Message for ExecInput {
+    fn data(&self) -> Option<&Base64> {
+        if let Self::Stdin { data } = self { Some(data) } else { None }
+    }
+
+    fn of_data(data: Base64) -> Self {
+        Self::Stdin { data }
+    }
+}
+
+impl Message for Frame {
+    fn data(&self) -> Option<&Base64> {
+        if let Self::Exec(ExecOutput::Stdout { data }) = self { Some(data) } else { None }
+    }
+
+    fn of_data(data: Base64) -> Self {
+        Self::Exec(ExecOutput::Stdout { data })
+    }
+}
+
+pub(super) fn json(value: &impl Serialize) -> Bytes {
+    // Operations, frames and inputs always serialize.
+    serde_json::to_vec(value).unwrap_or_default().into()
 }
 
 /// The reason why a command fails verification.

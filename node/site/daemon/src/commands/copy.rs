@@ -40,7 +40,7 @@ use tokio_util::io::{StreamReader, SyncIoBridge};
 use tokio_util::sync::CancellationToken;
 
 use super::Commands;
-use super::exec::{CHUNK, Ticket};
+use super::exec::Ticket;
 
 /// The most bytes of a manifest, which is held in memory. A file takes about 200.
 const MANIFEST_MAX: u64 = 128 << 20;
@@ -325,7 +325,7 @@ fn problem(error: &io::Error) -> ApiProblem {
 
 impl CopyJob {
     fn run(&self, input: &mut dyn BufRead, link: &CopyLink, budget: Budget<'_>) -> io::Result<()> {
-        let mut output = BufWriter::with_capacity(CHUNK, link);
+        let mut output = BufWriter::with_capacity(Base64::CHUNK, link);
         let most = if link.is_guest { GUEST_MANIFEST_MAX } else { MANIFEST_MAX };
         match &self.action {
             FileAction::Read { .. } => {
@@ -400,7 +400,7 @@ impl CopyLink {
 
 impl Write for &CopyLink {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let chunk = &bytes[..bytes.len().min(CHUNK)];
+        let chunk = &bytes[..bytes.len().min(Base64::CHUNK)];
         self.send(ExecOutput::Stdout { data: Base64(chunk.to_vec()) }).map(|()| chunk.len())
     }
 

@@ -23,7 +23,6 @@ use godwit_protocol::SiteId;
 use tokio::sync::mpsc;
 
 use super::Commands;
-use super::exec::CHUNK;
 
 /// The items that may wait for the import, and for the caller.
 const QUEUE_MAX: usize = 16;
@@ -153,7 +152,7 @@ struct ArchiveWriter {
 impl ArchiveWriter {
     fn pack(self, directory: &Path) -> io::Result<()> {
         let total = godwit_os::disk::measure_tree(directory).bytes;
-        let mut output = BufWriter::with_capacity(CHUNK, Self { total, ..self });
+        let mut output = BufWriter::with_capacity(Base64::CHUNK, Self { total, ..self });
         for path in archive::pack_entries(&FileTree::local(directory, None)?, &mut output, Recipient::Import)? {
             output.get_ref().report(ExecOutput::Stderr { data: Base64(path.display().to_string().into_bytes()) })?;
         }
@@ -167,7 +166,7 @@ impl ArchiveWriter {
 
 impl Write for ArchiveWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let (chunk, before) = (&bytes[..bytes.len().min(CHUNK)], self.done);
+        let (chunk, before) = (&bytes[..bytes.len().min(Base64::CHUNK)], self.done);
         let sent = self.archive.blocking_send(ExecInput::Stdin { data: Base64(chunk.to_vec()) });
         sent.map_err(|_| io::ErrorKind::BrokenPipe)?;
         self.done += chunk.len() as u64;

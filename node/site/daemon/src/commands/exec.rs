@@ -35,9 +35,6 @@ const SESSIONS_MAX: u32 = 16;
 /// How long a handoff waits for the end of the sessions. After that its preflight check refuses the container.
 const ENDING: Duration = Duration::from_secs(10);
 
-/// The maximum bytes of output in one frame.
-pub(super) const CHUNK: usize = 32 * 1024;
-
 /// Ctrl-D, with which a terminal signals the end of the input.
 const END_OF_FILE: u8 = 4;
 
@@ -200,7 +197,7 @@ async fn run(
 
 async fn copy(from: Option<pipe::Receiver>, item: fn(Base64) -> ExecOutput, out: &mpsc::Sender<Frame>) {
     let Some(mut from) = from else { return };
-    let mut buffer = vec![0; CHUNK];
+    let mut buffer = vec![0; Base64::CHUNK];
     while let Ok(length @ 1..) = from.read(&mut buffer).await {
         drop(out.send(Frame::Exec(item(Base64(buffer[..length].to_vec())))).await);
     }
