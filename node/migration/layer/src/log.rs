@@ -164,13 +164,16 @@ impl WriteLog {
 
     /// Finds what was synced since the last entry. Blocks.
     ///
+    /// `has_synced` is false if the container has begun no sync since before the checkpoint. Another program's `syncfs` then causes no
+    /// entry, which would outdate the checkpoint's memory.
+    ///
     /// # Errors
     /// If a tree cannot be read, or more has changed than an entry takes.
-    pub fn gather(&mut self, is_paused: bool) -> Result<Gathered, LayerError> {
+    pub fn gather(&mut self, is_paused: bool, has_synced: bool) -> Result<Gathered, LayerError> {
         let counts_names = self.last_sync.is_some_and(|at| at.elapsed() < NAMES_FOLLOW);
         let mut news = self.news();
         self.is_due |= counts_names && news.has_names;
-        if !self.is_due && !news.may_have_sync {
+        if !(self.is_due || news.is_blind || has_synced && news.may_have_sync) {
             return Ok(Gathered::Nothing);
         }
         for _ in 0..SCANS_MAX {

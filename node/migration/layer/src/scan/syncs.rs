@@ -56,6 +56,8 @@ pub struct News {
     pub has_sync: bool,
     /// The same, or only a scan can tell.
     pub may_have_sync: bool,
+    /// Whether a change may have had no event.
+    pub is_blind: bool,
 }
 
 impl News {
@@ -64,6 +66,7 @@ impl News {
             has_names: self.has_names | other.has_names,
             has_sync: self.has_sync | other.has_sync,
             may_have_sync: self.may_have_sync | other.may_have_sync,
+            is_blind: self.is_blind | other.is_blind,
         }
     }
 }
@@ -93,12 +96,15 @@ impl Scanner {
 
     /// Takes the events that were [published](crate::track::publish).
     pub(crate) fn news(&mut self) -> News {
-        let Some(tracking) = &mut self.tracking else { return News { may_have_sync: true, ..News::default() } };
+        let Some(tracking) = &mut self.tracking else {
+            return News { may_have_sync: true, is_blind: true, ..News::default() };
+        };
         tracking.take_published(&self.index, self.limits.quiet);
         let (has_names, has_syncs) =
             (tracking.has_names(), tracking.syncs.as_ref().is_some_and(|it| !it.inodes.is_empty()));
         let has_sync = !tracking.is_continuous() || self.has_sync();
-        News { has_names, has_sync, may_have_sync: has_sync || has_names && has_syncs || self.is_blind() }
+        let is_blind = self.is_blind();
+        News { has_names, has_sync, may_have_sync: has_sync || has_names && has_syncs || is_blind, is_blind }
     }
 
     /// Scans by the events of the last [`Self::news`].

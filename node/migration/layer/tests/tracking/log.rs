@@ -35,7 +35,7 @@ impl Standby {
 
     /// Returns the length of the entry; none if the tree must stand still.
     fn catch_up(&mut self, is_paused: bool) -> Option<usize> {
-        match self.log.gather(is_paused).unwrap() {
+        match self.log.gather(is_paused, true).unwrap() {
             Gathered::Nothing => Some(0),
             Gathered::Entry(entry) => self.file.append(&entry).map(|()| Some(entry.len())).unwrap(),
             Gathered::Unsteady => None,
@@ -117,6 +117,16 @@ fn an_entry_has_the_changed_pages_of_the_synced_files_only() {
     let copy = standby.take_over();
     assert_eq!(fs::read(copy.path().join("renamed")).unwrap(), fs::read(root.join("renamed")).unwrap());
     assert_eq!(fs::read(copy.path().join("small/7")).unwrap(), b"7");
+}
+
+#[test]
+fn another_programs_syncfs_causes_no_entry() {
+    let (_disk, root, database) = volume();
+    let mut standby = Standby::of(&root);
+    database.write_all_at(b"row", 5 << 20).unwrap();
+    rustix::fs::syncfs(&database).unwrap();
+    assert_eq!(standby.log.gather(false, false).unwrap(), Gathered::Nothing);
+    assert!(standby.catch_up(false).unwrap() >= PAGE);
 }
 
 /// The writer syncs a number to `a`, which a scan reads first, then to `z`, and then puts it into the name of a third file.

@@ -34,8 +34,9 @@ pub struct Cut {
     before: u64,
     /// Held from when the site may store it.
     commit: Option<OwnedMutexGuard<()>>,
-    /// The count before the checkpoint, if that was covered.
+    /// The count before the checkpoint, and the same if that was covered.
     count: Option<u64>,
+    covered: Option<u64>,
     run: Run,
 }
 
@@ -59,8 +60,9 @@ impl Cut {
     pub fn new(protector: &Protector, gate: Arc<GateHandle>, site: SiteId) -> Self {
         let cuts = Arc::clone(gate.cuts.lock().entry(site).or_default());
         let (before, run) = (cuts.load(Ordering::SeqCst), protector.run_of(&gate));
-        let count = protector.count(&gate).and(protector.reading(&gate)).and_then(|(_, its)| its.covered_count());
-        Self { gate, site, cuts, before, commit: None, count, run }
+        let count = protector.count(&gate);
+        let covered = count.and(protector.reading(&gate)).and_then(|(_, its)| its.covered_count());
+        Self { gate, site, cuts, before, commit: None, count, covered, run }
     }
 
     pub fn is_syncing(&self) -> bool {
@@ -89,7 +91,8 @@ impl Cut {
             writes,
             stream: None,
             has_begun: false,
-            covered: self.count,
+            first_count: self.count,
+            covered: self.covered,
         };
         drop(self.gate.messages.send(Message::Stored(self.site, Box::new(log))));
     }
@@ -115,6 +118,8 @@ pub(super) struct SiteLog {
     writes: WriteLog,
     stream: Option<PeerStream>,
     has_begun: bool,
+    /// The count before its checkpoint.
+    first_count: Option<u64>,
     /// The count up to which the site has all syncs.
     pub covered: Option<u64>,
 }
@@ -143,9 +148,10 @@ impl SiteLog {
             return Ok((self, false));
         }
         let (mut writes, mut gathered) = (self.writes, Gathered::Unsteady);
+        let has_synced = count.is_none() || count != self.first_count;
         for is_paused in [false, true] {
             if gathered == Gathered::Unsteady {
-                let (returned, result) = gather(protector, &self.run.members, writes, is_paused).await?;
+                let (returned, result) = gather(protector, &self.run.members, writes, is_paused, has_synced).await?;
                 (writes, gathered) = (returned, result.map_err(|error| io::Error::other(chain(&error)))?);
             }
         }
@@ -199,10 +205,11 @@ async fn gather(
     members: &[ContainerId],
     mut writes: WriteLog,
     is_paused: bool,
+    has_synced: bool,
 ) -> io::Result<(WriteLog, Result<Gathered, LayerError>)> {
     let (tell, told) = oneshot::channel();
     let work = move || {
-        let gathered = writes.gather(is_paused);
+        let gathered = writes.gather(is_paused, has_synced);
         drop(tell.send((writes, gathered)));
     };
     if is_paused {
