@@ -6,6 +6,7 @@ use godwit_tests::wait::LONG;
 use godwit_tests::{Mesh, inspect};
 
 use super::{SERVER, deploy_group, is_only_at_its_owner, is_whole, remove};
+use crate::applying::MAKE_IMAGE;
 
 #[test]
 fn a_protected_group_resumes_once_and_at_one_instant_when_its_machine_dies() -> Result<()> {
@@ -41,4 +42,30 @@ fn a_protected_group_resumes_once_and_at_one_instant_when_its_machine_dies() -> 
     mesh.fresh_standby(owner, SERVER)?;
     remove(&mesh, &["neighbour", "joiner", SERVER])?;
     mesh.until("nothing is left", LONG, |mesh| inspect::quiet(&mesh.nodes, "nobody"))
+}
+
+#[test]
+fn a_group_that_restarts_at_its_standby_has_its_synced_files_and_an_empty_dev_shm() -> Result<()> {
+    let mesh = Mesh::in_lab(4, &[], &Settings::usual())?;
+    let owner = mesh.node(1);
+    owner.site().shell(&MAKE_IMAGE.replace("which ", "which sync "))?;
+    owner.site().shell(
+        "godwit deploy --name first --group pair --ipc shareable --on-site-loss resume shell -- sleep infinity
+        godwit deploy --name second --group pair --ipc container:first -v data:/data --on-site-loss resume shell -- sleep infinity
+        godwit exec second -- sh -c 'echo held >/dev/shm/lock'
+        godwit update first --on-site-loss resume --checkpoint-every 1h",
+    )?;
+    let standby = mesh.standby(owner, "first")?;
+    owner.say(&["exec", "second", "--", "sh", "-c", "echo kept >/data/file; sync /data/file"])?;
+    mesh.until("the standby has logged the write", LONG, |_| {
+        ensure!(standby.line("first")?["protection"]["copy"] == "files");
+        Ok(())
+    })?;
+
+    owner.power_off()?;
+    mesh.taken_over(standby, "first")?;
+    let read = ["exec", "second", "--", "sh", "-c", "cat /data/file; cat /dev/shm/lock || true"];
+    let found = mesh.until("the second member runs", LONG, |_| standby.show(&read))?;
+    ensure!(found.trim() == "kept", "{found}");
+    Ok(())
 }

@@ -75,7 +75,7 @@ impl Containers {
     pub(super) async fn create_stopped(&self, checkpoint: Arc<Unpacked>) -> Result<(), ErrorKind> {
         let members = checkpoint.members();
         members.iter().try_for_each(|member| member.spec.deploy.check())?;
-        self.create_saved(&members).await?;
+        self.create_saved(&members, false).await?;
         all(members.iter().map(|member| self.leave_stopped(member))).await?;
         self.end_takeover(&checkpoint);
         Ok(())
@@ -87,7 +87,7 @@ impl Containers {
         former: Address,
         with_memory: bool,
     ) -> Result<(), ErrorKind> {
-        self.create_saved(members).await?;
+        self.create_saved(members, with_memory).await?;
         all(members.iter().map(|member| self.hold_packets(member.spec.deploy.address))).await?;
         let has_exited = |one: &&Arc<Unpacked>| one.info.exit_code.is_some() && one.spec.deploy.options.group.is_some();
         let (exited, running): (Vec<_>, Vec<_>) = members.iter().partition(has_exited);
@@ -114,7 +114,7 @@ impl Containers {
     }
 
     /// Creates the members anew, one after the other, because the engine fills an empty volume from the image.
-    async fn create_saved(&self, members: &[Arc<Unpacked>]) -> Result<(), ErrorKind> {
+    async fn create_saved(&self, members: &[Arc<Unpacked>], with_memory: bool) -> Result<(), ErrorKind> {
         self.discard_saved(members).await?;
         if members[0].spec.deploy.options.group.is_some() {
             self.forget_absent_members(&members[0].spec.deploy).await?;
@@ -123,11 +123,13 @@ impl Containers {
         for member in members {
             self.create(&member.spec, Some(member.dir.path().to_owned())).await?;
         }
-        all(members.iter().map(|member| self.prepare_volumes(Arc::clone(member)))).await.map(drop)
+        all(members.iter().map(|member| self.prepare_volumes(Arc::clone(member), with_memory))).await.map(drop)
     }
 
-    async fn prepare_volumes(&self, saved: Arc<Unpacked>) -> Result<(), ErrorKind> {
-        let volumes = self.expect_carried(saved.spec.deploy.container).await?.volumes;
+    async fn prepare_volumes(&self, saved: Arc<Unpacked>, with_memory: bool) -> Result<(), ErrorKind> {
+        let mut volumes = self.expect_carried(saved.spec.deploy.container).await?.volumes;
+        // New processes find a shared `/dev/shm` empty, as after a reboot. It may hold the locks of their predecessors.
+        volumes.retain(|(at, _)| with_memory || !saved.is_shared_shm(at));
         match saved.spec.deploy.kind {
             Kind::Stateless if saved.has_files() => on_thread(move || saved.lay_out_volumes(&volumes)).await,
             Kind::Stateful if has_volumes_first(&saved.spec.deploy) => {

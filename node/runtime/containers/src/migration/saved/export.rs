@@ -76,7 +76,7 @@ impl Unpacked {
         self.mount_points().into_iter().filter(|at| !self.is_shared_shm(at))
     }
 
-    fn is_shared_shm(&self, at: &str) -> bool {
+    pub(crate) fn is_shared_shm(&self, at: &str) -> bool {
         at == SHM && self.spec.deploy.shared_ipc().is_some()
     }
 
