@@ -132,7 +132,8 @@ fn the_kernel_fences_a_container_whose_godwit_is_killed_and_a_restart_loses_noth
     let redis = Application::deploy_with(&mesh, owner, gateway, &REDIS, &RESUME)?;
     let ping = format!("printf 'PING\\r\\n' | curl -s -m 1 telnet://{}:6379 | grep PONG", redis.address());
     let process = run_id(&redis)?;
-    mesh.fresh_standby(gateway, "redis")?;
+    // Until the gate has covered the syncs of Redis' start, its replies need the daemon.
+    (0..2).try_for_each(|_| mesh.fresh_standby(gateway, "redis").map(drop))?;
 
     // Longer than a lease.
     owner.stop()?;

@@ -68,6 +68,8 @@ fn a_site_takes_a_checkpoint_before_a_restart() -> Result<()> {
     let mesh = runc_mesh(4)?;
     let scene = Scene::new(&mesh, &small(), RARELY)?;
     let written = scene.write()?;
+    // Right after a sync, replies need the daemon.
+    thread::sleep(Duration::from_secs(2));
     scene.owner.stop()?;
     // Without its daemon, only the owner itself leads to the container.
     Workload::at(scene.owner.site(), &scene.address)?.count().context("a restart has closed the fence")?;

@@ -42,11 +42,15 @@ struct Scene<'a> {
 
 impl<'a> Scene<'a> {
     fn new(mesh: &'a Mesh, load: &Load, checkpoint_every: &str) -> Result<Self> {
+        Self::with_option(mesh, load, checkpoint_every, "resume")
+    }
+
+    fn with_option(mesh: &'a Mesh, load: &Load, checkpoint_every: &str, on_site_loss: &str) -> Result<Self> {
         let (owner, name) = (mesh.node(1), load.name);
         let (container, workload) = mesh.deploy(owner, owner, load)?;
         workload.acknowledge(COPIED)?;
         let copied = workload.remember()?;
-        owner.say(&["update", name, "--on-site-loss", "resume", "--checkpoint-every", checkpoint_every])?;
+        owner.say(&["update", name, "--on-site-loss", on_site_loss, "--checkpoint-every", checkpoint_every])?;
         let standby = mesh.standby(owner, name)?;
         let witness = mesh.bystander(&[owner, standby]);
         let workload = Workload::at(witness.site(), &container.address)?;

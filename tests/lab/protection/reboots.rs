@@ -79,7 +79,8 @@ fn a_rebooted_owner_keeps_its_memory_while_its_standby_is_being_replaced() -> Re
 #[test]
 fn a_rebooted_owner_sets_aside_the_files_of_a_container_that_it_cannot_start() -> Result<()> {
     let mesh = Mesh::in_lab(4, &["--newest-docker", "1"], &Settings::usual())?;
-    let scene = Scene::new(&mesh, &small(), RARELY)?;
+    // With `resume` the standby would lose the program too.
+    let scene = Scene::with_option(&mesh, &small(), RARELY, "rewind")?;
     scene.write()?;
     let root = "/proc/$(docker inspect -f '{{.State.Pid}}' $(docker ps -q))/root";
     scene.owner.site().shell(&format!("rm {root}/workload && sync"))?;

@@ -67,7 +67,7 @@ fn stopped_and_killed_containers_are_taken_over_as_stopped_with_their_last_files
     for Scene { name, standby, .. } in [&stopped, &killed] {
         mesh.until("the standby has a copy from after the exit", LONG, |_| {
             let protection = standby.line(name)?["protection"].take();
-            ensure!(protection["copy"].as_str().is_some_and(|content| content != "memory"), "{protection}");
+            ensure!(protection["copy"] == "stopped", "{protection}");
             Ok(())
         })?;
     }

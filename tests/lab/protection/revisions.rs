@@ -36,7 +36,8 @@ fn holds_images(standby: &Node, count: usize) -> Result<()> {
 #[test]
 fn a_takeover_before_and_after_the_next_checkpoint_resumes_the_matching_revision() -> Result<()> {
     let mesh = docker_mesh()?;
-    let scene = Scene::new(&mesh, &small().with("--volume", "/data"), RARELY)?;
+    // With `resume` the copy of an earlier revision is stale once the next has synced and replied.
+    let scene = Scene::with_option(&mesh, &small().with("--volume", "/data"), RARELY, "rewind")?;
     let (home, standby) = (scene.owner, scene.standby);
     let is_copied = |standby: &Node| {
         mesh.until("the standby has the present revision", LONG, |_| {
