@@ -1,10 +1,20 @@
 //! Reads and removes a project's present containers.
 
+use std::collections::BTreeMap;
+
+use futures::future::join_all;
 use godwit_api::view::{ContainerState, ContainerView, SpecView};
+use godwit_protocol::ContainerId;
 use reqwest::Method;
 
 use crate::client::ApiClient;
 use crate::terminal::error::{ApiError, CliError};
+
+/// The most containers that are read or removed side by side.
+pub(super) const AT_ONCE: usize = 8;
+
+/// The answers to [`spec_of`].
+pub(super) type Specs = BTreeMap<ContainerId, Result<SpecView, ApiError>>;
 
 /// The named tenant or else the user's, and its containers.
 pub async fn tenants_containers(
@@ -41,14 +51,23 @@ pub async fn spec_of(api: &ApiClient, container: &ContainerView) -> Result<SpecV
     api.get(&["v1", "containers", &container.container.to_string(), "spec"], &[]).await
 }
 
-/// Puts the containers that have joined another's network namespace first, because that one cannot be removed before them.
-pub async fn joiners_first(api: &ApiClient, containers: &mut [ContainerView]) {
-    let mut joiners = Vec::new();
-    for container in &*containers {
-        let group = spec_of(api, container).await.ok().and_then(|spec| spec.options.group);
-        joiners.extend(group.and_then(|group| group.network).map(|_| container.container));
+/// Reads specifications side by side.
+pub(super) async fn specs_of(api: &ApiClient, containers: Vec<&ContainerView>) -> Specs {
+    let mut specs = Specs::new();
+    for some in containers.chunks(AT_ONCE) {
+        specs
+            .extend(some.iter().map(|one| one.container).zip(join_all(some.iter().map(|one| spec_of(api, one))).await));
     }
-    containers.sort_by_key(|one| !joiners.contains(&one.container));
+    specs
+}
+
+/// Puts the containers that have joined another's network namespace first, because that one cannot be removed before them.
+/// Returns their specifications.
+pub(super) async fn joiners_first(api: &ApiClient, containers: &mut [ContainerView]) -> Specs {
+    let specs = specs_of(api, containers.iter().collect()).await;
+    let has_joined = |spec: &SpecView| spec.options.group.as_ref().is_some_and(|group| group.network.is_some());
+    containers.sort_by_key(|one| !specs[&one.container].as_ref().is_ok_and(has_joined));
+    specs
 }
 
 /// Asks a container to stop first.

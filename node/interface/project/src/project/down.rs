@@ -2,15 +2,16 @@
 
 use std::collections::BTreeSet;
 
+use futures::future::join_all;
 use godwit_api::view::{ChangeOutcome, ContainerView, ProjectChange, SpecView, VolumeList, VolumeView};
 use godwit_protocol::bounded::Text;
 use godwit_protocol::fleet::Slot;
 
-use super::containers::{joiners_first, remove, spec_of, tenants_containers};
+use super::containers::{AT_ONCE, Specs, joiners_first, remove, tenants_containers};
 use super::unreachable::{is_silence, no_answer, silent_owners};
 use super::{Report, fleets, removal};
 use crate::client::{ApiClient, volumes};
-use crate::compose::Project;
+use crate::compose::{Project, Service};
 use crate::deployment::mounts::{is_private_copy, is_written_by};
 use crate::terminal::error::CliError;
 use crate::terminal::output::Out;
@@ -39,32 +40,39 @@ pub async fn down(
             away.fleet.is_none().then(|| left_over(&away, ChangeOutcome::NotDone, no_answer(&away.owner_name))),
         );
     }
-    joiners_first(api, &mut existing).await;
+    let specs = joiners_first(api, &mut existing).await;
     existing.iter().for_each(crate::client::containers::note_removal);
     let (mut changes, mut prefixes, mut named) = (Vec::new(), Vec::new(), project.volumes);
-    for container in &existing {
-        if let Ok(SpecView { options, .. }) = spec_of(api, container).await {
-            prefixes.extend(options.volume_prefix);
-            named.extend(
-                options.named_volumes.into_keys().filter(|name| name.starts_with(&format!("{}_", project.name))),
-            );
-        }
+    for SpecView { options, .. } in specs.values().flatten() {
+        prefixes.extend(options.volume_prefix.clone());
+        named.extend(
+            options.named_volumes.keys().filter(|name| name.starts_with(&format!("{}_", project.name))).cloned(),
+        );
     }
     let mut waiting = fleets::of_project(api, &project.name, own_tenant.as_deref()).await?;
     waiting.sort_by_key(|fleet| rank(&fleet.name));
-    for next in Vec::from_iter(existing.iter().filter(|one| one.fleet.is_none()).map(Some).chain([None])) {
-        let due = waiting.partition_point(|fleet| next.is_none_or(|next| rank(&fleet.name) < rank(&next.name)));
+    let singles = Vec::from_iter(existing.iter().filter(|one| one.fleet.is_none()));
+    let mut rest = &singles[..];
+    loop {
+        let due = waiting.partition_point(|fleet| rest.first().is_none_or(|next| rank(&fleet.name) < rank(&next.name)));
         for fleet in Vec::from_iter(waiting.drain(..due)) {
             crate::client::fleets::remove(api, &fleet, true, out).await?;
             changes.extend(fleets::removals(&fleet.slots, Some(ChangeOutcome::Done)));
         }
-        let Some(container) = next else { break };
-        match remove(api, container).await {
-            Ok(()) => changes.push(removal(container, Some(ChangeOutcome::Done))),
-            Err(error) if is_silence(container, &error) => {
-                left.push(left_over(container, ChangeOutcome::Failed, error.to_string()));
+        let precedes_fleets =
+            |one: &&&ContainerView| waiting.first().is_none_or(|fleet| rank(&one.name) <= rank(&fleet.name));
+        let ahead = &rest[..rest.iter().take_while(precedes_fleets).count()];
+        let Some(together) = rest.split_off(..count_independent(ahead, &project.services, &specs).max(1)) else {
+            break;
+        };
+        for (container, removed) in together.iter().zip(join_all(together.iter().map(|one| remove(api, one))).await) {
+            match removed {
+                Ok(()) => changes.push(removal(container, Some(ChangeOutcome::Done))),
+                Err(error) if is_silence(container, &error) => {
+                    left.push(left_over(container, ChangeOutcome::Failed, error.to_string()));
+                }
+                Err(error) => return Err(error.into()),
             }
-            Err(error) => return Err(error.into()),
         }
     }
     named.retain(|name| !project.external_volumes.contains(name));
@@ -112,6 +120,17 @@ pub async fn down(
         out.remark(&format!("the project `{}` has no containers", project.name));
     }
     Ok(Report { changes, failure })
+}
+
+/// The number of leading containers that may go side by side: the file has each, none is in a group, and none depends on another.
+fn count_independent(containers: &[&ContainerView], services: &[Service], specs: &Specs) -> usize {
+    let mut needed = BTreeSet::new();
+    let is_free = |one: &&&ContainerView| {
+        let Some(service) = services.iter().find(|service| service.container_name() == one.name) else { return false };
+        needed.extend(service.depends_on.iter().map(|(name, _)| name));
+        !needed.contains(&one.name) && specs[&one.container].as_ref().is_ok_and(|spec| spec.options.group.is_none())
+    };
+    containers.iter().take(AT_ONCE).take_while(is_free).count()
 }
 
 /// Whether a name is that of a service's container, of one of its replicas, or of its member at this site.

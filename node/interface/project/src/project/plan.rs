@@ -11,7 +11,7 @@ use godwit_protocol::bounded::List;
 use godwit_protocol::version::RELEASE_5_RULES;
 
 use super::conflicts::{group_of, joins};
-use super::containers::{spec_of, tenants_containers};
+use super::containers::{spec_of, specs_of, tenants_containers};
 use super::fleets::{self, FleetStep, Fleets};
 use super::unreachable::{Skipped, suggest_flag};
 use super::{Action, ApplyFlags, from_docker, images, of_service, request};
@@ -177,6 +177,10 @@ impl<'a> Plan<'a> {
         let fleet_keys: Vec<_> = fleets.steps.keys().cloned().collect();
         let skipped = Skipped::find(api, project, &own, tenant.as_deref(), flags, out).await?;
         let mut plan = Self { tenant, strangers, recreates_all, skipped, fleets, composed, ..Self::default() };
+        let is_matched = |one: &&ContainerView| {
+            !plan.skipped.has(&one.name) && project.services.iter().any(|it| it.container_name() == one.name)
+        };
+        let mut specs = specs_of(api, own.iter().filter(is_matched).collect()).await;
         for service in &project.services {
             if plan.skipped.has(&service.container_name())
                 || service.is_further_replica() && fleet_keys.contains(&service.name)
@@ -188,10 +192,9 @@ impl<'a> Plan<'a> {
             let clients = List::first(clients.map_err(|error| of_service(service, error.into()))?);
             let as_fleet = plan.fleets.steps.get(&service.name).and_then(|fleet| fleet.deploy.as_ref());
             let wanted = Deploy { tenant, clients, ..as_fleet.unwrap_or(&service.deploy).clone() };
-            let old = match own.iter().position(|one| one.name == service.container_name()).map(|at| own.remove(at)) {
-                Some(view) => Some(Deployed { spec: spec_of(api, &view).await?, view }),
-                None => None,
-            };
+            let view = own.iter().position(|one| one.name == service.container_name()).map(|at| own.remove(at));
+            let old = view.and_then(|view| Some(specs.remove(&view.container)?.map(|spec| Deployed { spec, view })));
+            let old = old.transpose()?;
             let is_done =
                 |old: &ContainerView| old.is_on_schedule() || old.exit_code == Some(0) && project.is_job(service);
             let action = match old.as_ref().map(|old| &old.view) {

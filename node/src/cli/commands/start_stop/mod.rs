@@ -5,6 +5,8 @@ mod readiness;
 mod services;
 
 use clap::Args;
+use futures::stream::FuturesOrdered;
+use futures::{FutureExt, StreamExt};
 use godwit_api::view::{ChangeFleet, ContainerView, FleetView};
 use godwit_project::client::{ApiClient, first_second, fleets};
 use godwit_project::terminal::error::{ApiError, CliError};
@@ -85,9 +87,12 @@ impl Verb {
 
 /// `godwit start`, `stop` and `restart`.
 pub async fn run(api: &ApiClient, verb: Verb, args: &NameArgs, out: Out) -> Result<(), CliError> {
-    let mut failures = Failures::default();
+    let (mut failures, mut watches) = (Failures::default(), FuturesOrdered::new());
+    let report = |failures: &mut Failures, (name, answer): (&String, Result<(), ApiError>)| {
+        failures.check(name, answer)?.map_or(Ok(()), |()| done(out, name, verb.participle()))
+    };
     for name in &args.containers {
-        let answer = match subjects::find(api, name, &args.scope).await {
+        let changed = match subjects::find(api, name, &args.scope).await {
             Ok(Subject::Container { key, hides_project }) => {
                 if hides_project {
                     out.remark(&format!("note: {name} is a container; `--all` {}s the project {name}", verb.name()));
@@ -95,7 +100,7 @@ pub async fn run(api: &ApiClient, verb: Verb, args: &NameArgs, out: Out) -> Resu
                 change_container(api, verb, &key, name, args.wait, out).await
             }
             Ok(Subject::Fleet { fleet, .. }) => {
-                change_fleet(api, verb, &fleet, verb == Verb::Start, args.wait, out).await
+                change_fleet(api, verb, &fleet, verb == Verb::Start, args.wait, out).await.map(|()| None)
             }
             Ok(Subject::Project(parts)) => {
                 project::change(api, verb, &parts, &mut failures, args.wait, out).await?;
@@ -103,14 +108,26 @@ pub async fn run(api: &ApiClient, verb: Verb, args: &NameArgs, out: Out) -> Resu
             }
             Err(error) => Err(error),
         };
-        if failures.check(name, answer)?.is_some() {
-            done(out, name, verb.participle())?;
+        match changed {
+            Ok(Some(started)) => {
+                // The next container starts meanwhile.
+                let api = api.clone();
+                let watch = tokio::spawn(async move { watch(&api, &started).await });
+                watches.push_back(watch.map(move |watched| (name, watched.expect("a watch does not panic"))));
+            }
+            changed => report(&mut failures, (name, changed.map(drop)))?,
         }
+        while let Some(Some(watched)) = watches.next().now_or_never() {
+            report(&mut failures, watched)?;
+        }
+    }
+    while let Some(watched) = watches.next().await {
+        report(&mut failures, watched)?;
     }
     failures.finish()
 }
 
-/// Changes a container, and watches the first second of one that it starts.
+/// Changes a container. If its first second is to be [watched](watch), returns it as it was before.
 async fn change_container(
     api: &ApiClient,
     verb: Verb,
@@ -118,16 +135,16 @@ async fn change_container(
     name: &str,
     wait: WaitArgs,
     out: Out,
-) -> Result<(), ApiError> {
+) -> Result<Option<ContainerView>, ApiError> {
     let _bar = out.progress(&format!("{} {name}", verb.name())).with_finish(ProgressFinish::AndClear);
     // If the container cannot be read, the change itself says why.
-    let before: Option<ContainerView> =
+    let before =
         if verb == Verb::Stop || wait.no_wait { None } else { api.get(&["v1", "containers", key], &[]).await.ok() };
-    api.act(Method::POST, &["v1", "containers", key, verb.name()], &[]).await?;
-    match before {
-        Some(before) => first_second::watch(api, &before, before.ending.as_ref()).await,
-        None => Ok(()),
-    }
+    api.act(Method::POST, &["v1", "containers", key, verb.name()], &[]).await.map(|()| before)
+}
+
+async fn watch(api: &ApiClient, before: &ContainerView) -> Result<(), ApiError> {
+    first_second::watch(api, before, before.ending.as_ref()).await
 }
 
 /// Changes a fleet, and waits for its members. With `runs_jobs`, each member that is a job gets a run.

@@ -13,7 +13,7 @@ use godwit_project::terminal::output::Out;
 
 use super::readiness::await_goal;
 use super::services::{Service, Unit, stages};
-use super::{Verb, change_container, change_fleet};
+use super::{Verb, change_container, change_fleet, watch};
 use crate::cli::container_text::done;
 use crate::cli::fleet_changes::WaitArgs;
 use crate::cli::several::Failures;
@@ -108,7 +108,8 @@ async fn change_service(
     // The wait for a goal also shows a failure, and a job only returns to its schedule.
     let wait = WaitArgs { no_wait: wait.no_wait || goal.is_some() || view.schedule.is_some() };
     let made = match change_container(api, verb, &id, &view.name, wait, out).await {
-        Ok(()) => Some(verb),
+        Ok(Some(started)) => watch(api, &started).await.map(|()| Some(verb))?,
+        Ok(None) => Some(verb),
         Err(error) if verb == Verb::Start && is_running_already(&error) => None,
         Err(error) => return Err(error),
     };
