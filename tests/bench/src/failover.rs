@@ -36,7 +36,7 @@ pub struct FailoverArgs {
 pub fn run(args: &FailoverArgs) -> Result<()> {
     println!("{}\n", Session::here().line());
     let mesh = Mesh::in_lab(4, &["--rate", "1gbit"], &Settings::for_bench())?;
-    let load = Load { shared_mb: 0, dirty_mb_s: 5, ..Load::new(NAME, 256) }.with("--on-site-loss", "resume");
+    let load = Load { shared_mb: 0, dirty_mb_s: 5, ..Load::new(NAME, 256) }.with("--on-site-loss", "rewind");
     let (container, workload) = mesh.deploy(mesh.node(1), mesh.node(1), &load)?;
     println!("| | median | worst |\n| --- | --- | --- |");
     checkpoints(&mesh, mesh.node(1), &workload)?;

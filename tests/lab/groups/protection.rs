@@ -46,8 +46,9 @@ fn a_protected_group_resumes_once_and_at_one_instant_when_its_machine_dies() -> 
 
 #[test]
 fn a_group_that_restarts_at_its_standby_has_its_synced_files_and_an_empty_dev_shm() -> Result<()> {
-    let mesh = Mesh::in_lab(4, &[], &Settings::usual())?;
+    let mesh = Mesh::joined_in_lab(&[], &vec![Settings::usual(); 4])?;
     let owner = mesh.node(1);
+    owner.say(&["member", "promote", "--auto"])?;
     owner.site().shell(&MAKE_IMAGE.replace("which ", "which sync "))?;
     owner.site().shell(
         "godwit deploy --name first --group pair --ipc shareable --on-site-loss resume shell -- sleep infinity

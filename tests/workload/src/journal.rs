@@ -200,8 +200,7 @@ fn read(mut reader: impl BufRead) -> io::Result<Reading> {
 
 fn parse(raw: &[u8], full: bool) -> Result<(u64, Kind, u64), Flaw> {
     let Some(text) = raw.strip_suffix(b"\n") else {
-        // A power cut may leave zeros in place of the lines that were not synced.
-        return Err(if full && !raw.ends_with(&[0]) { Flaw::Malformed } else { Flaw::Torn });
+        return Err(if full { Flaw::Malformed } else { Flaw::Torn });
     };
     let text = std::str::from_utf8(text).map_err(|_| Flaw::Malformed)?;
     let (body, checksum) = text.rsplit_once(' ').ok_or(Flaw::Malformed)?;
