@@ -70,7 +70,8 @@ pub struct Expected {
 
 impl Journal {
     /// Opens or creates `path`, takes over what it holds and notes the start of `instance`.
-    /// A line torn by a crash is cut off; `sync_ticks` makes every line durable, not only acknowledgements.
+    /// A line torn by a crash is cut off, as are the zeros that a power cut leaves in place of unsynced lines;
+    /// `sync_ticks` makes every line durable, not only acknowledgements.
     ///
     /// # Errors
     /// When the file cannot be used, or holds anything else than a journal.
@@ -80,7 +81,9 @@ impl Journal {
         let reading = read(BufReader::new(&file)).with_context(|| format!("read journal {}", path.display()))?;
         match reading.flaw {
             None => {}
-            Some(Flaw::Torn) => file.set_len(reading.bytes).context("cut off the journal's torn line")?,
+            Some(flaw) if flaw == Flaw::Torn || fs::read(path)?.ends_with(&[0]) => {
+                file.set_len(reading.bytes).context("cut off the journal's torn line")?;
+            }
             Some(flaw) => bail!("journal {} line {}: {flaw:?}", path.display(), reading.lines + 1),
         }
         let mut journal = Self {
