@@ -57,8 +57,9 @@ fn a_group_that_restarts_at_its_standby_has_its_synced_files_and_an_empty_dev_sh
         godwit update first --on-site-loss resume --checkpoint-every 1h",
     )?;
     let standby = mesh.standby(owner, "first")?;
-    owner.say(&["exec", "second", "--", "sh", "-c", "echo kept >/data/file; sync /data/file"])?;
-    mesh.until("the standby has logged the write", LONG, |_| {
+    mesh.until("the standby has logged a write after its last checkpoint", LONG, |_| {
+        owner.say(&["exec", "second", "--", "sh", "-c", "echo kept >/data/file; sync /data/file"])?;
+        std::thread::sleep(std::time::Duration::from_secs(2));
         ensure!(standby.line("first")?["protection"]["copy"] == "files");
         Ok(())
     })?;

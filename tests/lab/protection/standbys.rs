@@ -1,6 +1,7 @@
 //! A usable copy exists throughout offers, moves and the replacement of a standby.
 
 use anyhow::{Context, Result, ensure};
+use godwit_tests::lab::OWN_DISKS;
 use godwit_tests::mesh::Load;
 use godwit_tests::wait::LONG;
 use godwit_tests::{Lab, Mesh, Node, Workload};
@@ -18,7 +19,7 @@ fn private(memory_mb: u64) -> Load {
 
 /// Four sites, of which `s3` and `s4` are on another network, and so win the auctions for a standby.
 fn two_networks() -> Result<Mesh> {
-    let lab = Lab::up(4, &["--no-engine"])?;
+    let lab = Lab::up(4, &[&["--no-engine"][..], &OWN_DISKS[..]].concat())?;
     let nodes: Vec<Node> = (1..=4).map(|number| Node::in_lab(&lab.site(number))).collect();
     nodes[2..].iter().for_each(|node| node.run_with(vec!["--set".into(), "network=far".into()]));
     Mesh::found(nodes, &long_timeout_settings())
