@@ -6,6 +6,7 @@
 #                  [--markdown FILE] [--report]
 #   tests/bench.sh drive [--only PART]... [--handovers N] [--round-trip MS] [--gaps FILE] [--json FILE]
 #   tests/bench.sh dashboard [--only page|idle] [--runs N] [--quick] [--serve]
+#   tests/bench.sh everyday [--only TEXT]... [--runs N] [--sizes PERCENT]
 #   tests/bench.sh failover [--runs N] | writes [--minutes N]
 #   tests/bench.sh group [--runs N] | userfaultfd [--runs N] | fleet | baseline [--runs N] [--only ROW]...
 #   tests/bench.sh unlike [--runs N] | offload [--runs N] | verifier [--runs N] | sleep [--runs N] [--sleepers N]
@@ -36,7 +37,10 @@
 # dashboard: the time until the first page is usable in Chromium, with 200 sites and 5,000 containers; and an idle site's
 #          memory and CPU with users and the dashboard. Under five minutes. --serve only serves that mesh, to look at
 #
-# failover: a container of 256 MB that writes 5 MB/s, with --on-site-loss resume: the freeze and bytes of its checkpoints, and
+# everyday: logs, cp, exec, backups, lists, projects and moves, on a small and a large input, each beside the tool that it
+#          replaces, with the worst ratio first. It needs the Docker Compose that tests/run.sh installs
+#
+# failover: a container of 256 MB that writes 5 MB/s, with --on-site-loss rewind: the freeze and bytes of its checkpoints, and
 #          the outage and lost state when its site loses power. Under ten minutes
 #
 # scale:   what a site pays for the size of its mesh and of the state, on loopback. Its parts are sites, idle, start, containers,

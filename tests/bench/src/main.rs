@@ -7,6 +7,7 @@ mod award;
 mod baseline;
 mod dashboard;
 mod drive;
+mod everyday;
 mod failover;
 mod fleet;
 mod group;
@@ -18,6 +19,7 @@ mod offload;
 mod report;
 mod scale;
 mod sleep;
+mod ssh;
 mod unlike;
 mod userfaultfd;
 mod verifier;
@@ -67,6 +69,8 @@ enum Separate {
     Drive(drive::DriveArgs),
     /// Measure the dashboard in a mesh of 200 sites, and an idle site that serves it
     Dashboard(dashboard::DashboardArgs),
+    /// Time everyday commands beside the tools that they replace
+    Everyday(everyday::EverydayArgs),
     /// Measure a protected container's checkpoints, and its takeover after a loss of power
     Failover(failover::FailoverArgs),
     /// Measure what sites write to their disks with one idle protected container
@@ -108,6 +112,7 @@ fn main() -> Result<()> {
     match &plan.separate {
         Some(Separate::Drive(args)) => return drive::run(args),
         Some(Separate::Dashboard(args)) => return dashboard::run(args),
+        Some(Separate::Everyday(args)) => return everyday::run(args),
         Some(Separate::Failover(args)) => return failover::run(args),
         Some(Separate::Writes(args)) => return writes::run(args),
         Some(Separate::Fleet) => return fleet::run(),

@@ -10,6 +10,7 @@ use godwit_tests::workload::{self, IMAGE};
 use godwit_tests::{Mesh, Site};
 
 use crate::journal::Run;
+use crate::ssh::trust_each_other;
 
 /// A way to move the workload. Scripts know `$mb`, its memory, `$other`, the other site's address, and a directory in memory,
 /// /run/peer, that is empty at first; and what is in `PREAMBLE`.
@@ -244,24 +245,13 @@ impl Pair<'_> {
         }
         let (_, program) = workload::build()?;
         let program = std::fs::read(&program).with_context(|| format!("read {}", program.display()))?;
-        let mut keys = String::new();
+        trust_each_other(sites)?;
         for site in sites {
             workload::load_image(site)?;
             site.put(&program, "/run/bundle/workload")?;
-            keys += &site.shell(
-                "chmod 755 /run/bundle/workload
-                 mkdir -p /run/sshd
-                 pgrep -x sshd >/dev/null || /usr/sbin/sshd
-                 test -f ~/.ssh/id_ed25519 || ssh-keygen -q -t ed25519 -N '' -f ~/.ssh/id_ed25519
-                 printf 'StrictHostKeyChecking accept-new\nLogLevel ERROR\n' >~/.ssh/config
-                 cat ~/.ssh/id_ed25519.pub",
-            )?;
+            site.shell("chmod 755 /run/bundle/workload")?;
         }
-        for site in sites {
-            site.put(keys.as_bytes(), "/root/.ssh/authorized_keys")?;
-            self.run(site, self.method.ready)?;
-        }
-        Ok(())
+        sites.into_iter().try_for_each(|site| self.run(site, self.method.ready))
     }
 
     /// The largest gap between two ticks that the workload knows of.
