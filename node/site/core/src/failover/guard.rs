@@ -50,8 +50,9 @@ impl FailoverHost {
         let (state, container) = (core.ledger.state(), task.container);
         let (is_protected, members) = (state.protected(&container).is_some(), state.group_members(&container));
         let is_recovering = state.recovery(&container).is_some();
-        if is_protected && matches!(task.action, Action::Prepare { .. }) || is_recovering && task.action == Action::Thaw
-        {
+        // A removal of an earlier fence may have ended during the preparation, and so a discard has the fence removed again.
+        let has_fence = is_protected && matches!(task.action, Action::Prepare { .. } | Action::Discard);
+        if has_fence || is_recovering && task.action == Action::Thaw {
             self.fenced.extend(&members);
         }
         // A reclaim has ended the attempt, and the files of this copy may be newer than the source's.
