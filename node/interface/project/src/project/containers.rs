@@ -10,11 +10,11 @@ use reqwest::Method;
 use crate::client::ApiClient;
 use crate::terminal::error::{ApiError, CliError};
 
-/// The most containers that are read or removed side by side.
-pub(super) const AT_ONCE: usize = 8;
+/// The most containers that are read, changed or removed side by side. A stop mostly waits for its process to exit.
+pub const AT_ONCE: usize = 8;
 
 /// The answers to [`spec_of`].
-pub(super) type Specs = BTreeMap<ContainerId, Result<SpecView, ApiError>>;
+pub type Specs = BTreeMap<ContainerId, Result<SpecView, ApiError>>;
 
 /// The named tenant or else the user's, and its containers.
 pub async fn tenants_containers(
@@ -52,7 +52,7 @@ pub async fn spec_of(api: &ApiClient, container: &ContainerView) -> Result<SpecV
 }
 
 /// Reads specifications side by side.
-pub(super) async fn specs_of(api: &ApiClient, containers: Vec<&ContainerView>) -> Specs {
+pub async fn specs_of(api: &ApiClient, containers: Vec<&ContainerView>) -> Specs {
     let mut specs = Specs::new();
     for some in containers.chunks(AT_ONCE) {
         specs

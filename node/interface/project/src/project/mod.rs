@@ -4,7 +4,7 @@
 
 mod addresses;
 mod conflicts;
-mod containers;
+pub mod containers;
 mod data;
 mod docker_mounts;
 mod docker_volumes;

@@ -4,10 +4,10 @@
 
 use futures::future::join_all;
 use godwit_api::error::Code;
-use godwit_api::view::{ContainerView, JobView, SpecView};
-use godwit_options::RunOptions;
+use godwit_api::view::{ContainerView, JobView};
 use godwit_project::client::ApiClient;
 use godwit_project::compose::Condition;
+use godwit_project::project::containers::{AT_ONCE, specs_of};
 use godwit_project::terminal::error::{ApiError, CliError};
 use godwit_project::terminal::output::Out;
 
@@ -18,9 +18,6 @@ use crate::cli::container_text::done;
 use crate::cli::fleet_changes::WaitArgs;
 use crate::cli::several::Failures;
 use crate::cli::subjects::Parts;
-
-/// The most services that change side by side. A stop mostly waits for its process to exit.
-const AT_ONCE: usize = 8;
 
 pub(super) async fn change(
     api: &ApiClient,
@@ -52,25 +49,14 @@ async fn services<'a>(
 ) -> Result<Vec<Service<'a>>, CliError> {
     let mut services = Vec::from_iter(project.fleets.iter().map(Service::of_fleet));
     let singles: Vec<&'a ContainerView> = project.containers.iter().filter(|one| one.fleet.is_none()).collect();
-    for some in singles.chunks(AT_ONCE) {
-        let answers = join_all(some.iter().map(|view| options_of(api, view))).await;
-        for (&view, options) in some.iter().zip(answers) {
-            let options = if verb == Verb::Stop {
-                Some(options.unwrap_or_default())
-            } else {
-                failures.check(&view.name, options)?
-            };
-            if let Some(options) = options {
-                services.push(Service::of_container(view, &options, &project.containers));
-            }
-        }
+    let mut specs = specs_of(api, singles.clone()).await;
+    for view in singles {
+        let options = specs.remove(&view.container).expect("each has an answer").map(|spec| spec.options);
+        let options =
+            if verb == Verb::Stop { Some(options.unwrap_or_default()) } else { failures.check(&view.name, options)? };
+        services.extend(options.map(|options| Service::of_container(view, &options, &project.containers)));
     }
     Ok(services)
-}
-
-async fn options_of(api: &ApiClient, view: &ContainerView) -> Result<RunOptions, ApiError> {
-    let spec: SpecView = api.get(&["v1", "containers", &view.container.to_string(), "spec"], &[]).await?;
-    Ok(spec.options)
 }
 
 /// The state that a service must reach before the next stage starts.
