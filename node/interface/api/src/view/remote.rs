@@ -181,7 +181,7 @@ impl Base64 {
     /// The most bytes that Godwit puts into one line of a session. Encoded, they fit into [`crate::body::BODY_MAX`].
     pub const CHUNK: usize = 64 << 10;
 
-    /// Bypasses `serde_json`, whose search for characters to escape takes longer than the rest of a copy.
+    /// Bypasses `serde_json`, which would search the text for characters to escape. Base64 has none.
     fn to_line(&self, kind: &str) -> String {
         let mut line = format!(r#"{{"kind":"{kind}","data":""#);
         line.reserve(self.0.len().div_ceil(3) * 4 + 3);

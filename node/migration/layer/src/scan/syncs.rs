@@ -97,14 +97,13 @@ impl Scanner {
     /// Takes the events that were [published](crate::track::publish).
     pub(crate) fn news(&mut self) -> News {
         let Some(tracking) = &mut self.tracking else {
-            return News { may_have_sync: true, is_blind: true, ..News::default() };
+            return News { is_blind: true, ..News::default() };
         };
         tracking.take_published(&self.index, self.limits.quiet);
         let (has_names, has_syncs) =
             (tracking.has_names(), tracking.syncs.as_ref().is_some_and(|it| !it.inodes.is_empty()));
         let has_sync = !tracking.is_continuous() || self.has_sync();
-        let is_blind = self.is_blind();
-        News { has_names, has_sync, may_have_sync: has_sync || has_names && has_syncs || is_blind, is_blind }
+        News { has_names, has_sync, may_have_sync: has_sync || has_names && has_syncs, is_blind: self.is_blind() }
     }
 
     /// Scans by the events of the last [`Self::news`].
