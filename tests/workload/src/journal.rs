@@ -79,9 +79,13 @@ impl Journal {
         let file = OpenOptions::new().read(true).append(true).create(true).open(path);
         let file = file.with_context(|| format!("open journal {}", path.display()))?;
         let reading = read(BufReader::new(&file)).with_context(|| format!("read journal {}", path.display()))?;
+        let is_zeroed = |all: Vec<u8>| {
+            let rest = usize::try_from(reading.bytes).map_or(&[][..], |whole| &all[whole..]);
+            rest.ends_with(&[0]) && !rest.contains(&b'\n')
+        };
         match reading.flaw {
             None => {}
-            Some(flaw) if flaw == Flaw::Torn || fs::read(path)?.ends_with(&[0]) => {
+            Some(flaw) if flaw == Flaw::Torn || is_zeroed(fs::read(path)?) => {
                 file.set_len(reading.bytes).context("cut off the journal's torn line")?;
             }
             Some(flaw) => bail!("journal {} line {}: {flaw:?}", path.display(), reading.lines + 1),
