@@ -156,7 +156,7 @@ fn waking(_: &Mesh, node: &Node) -> Result<()> {
     inside(node, "db", "head -c 300000000 /dev/urandom >/data/f")?;
     let script = format!(
         "godwit sleep db >&2; godwit backup create db >&2 &
-        until find {}/uploads -size +1M | grep -q checkpoint; do kill -0 $! || exit; sleep 0.02; done
+        until find {}/uploads -size +1M | grep -q /volumes/; do kill -0 $! || exit; sleep 0.02; done
         date +%s%3N; godwit wake db >&2 && wait $!",
         node.data()
     );
@@ -167,12 +167,52 @@ fn waking(_: &Mesh, node: &Node) -> Result<()> {
 
 fn no_room(_: &Mesh, node: &Node) -> Result<()> {
     inside(node, "db", "head -c 50000000 /dev/urandom >/data/f")?;
-    let fill = "while ls uploads | grep -q backup; do sleep 0.1; done; sync -f .
+    let fill = "while ls uploads | grep -q .; do sleep 0.1; done; sync -f .
         fallocate -l $(($(df -m --output=avail . | tail -1) - 280))M filler";
     node.site().shell(&format!("cd {}; {fill}", node.data()))?;
     let created = godwit(node, "backup create db");
     node.site().shell(&format!("rm {}/filler", node.data()))?;
     refused(created, "MiB are free")
+}
+
+#[test]
+fn a_later_backup_reads_only_the_changed_files_and_misses_no_change() -> Result<()> {
+    check(&[], &[changes])
+}
+
+fn changes(mesh: &Mesh, node: &Node) -> Result<()> {
+    let kept = |name: &str| {
+        node.site().shell(&format!("stat -c '%i %z' {}/uploads/copy-*/files/volumes/*/{name}", node.data()))
+    };
+    let restores = |expected: &str| {
+        let files = restic(node, "/srv/disk", "dump latest /volumes/data0 | tar -xO --exclude large")?;
+        ensure!(files.trim() == expected, "the backup has `{files}`");
+        Ok(())
+    };
+    inside(
+        node,
+        "db",
+        "cd /data; head -c 20000000 /dev/urandom >large; echo one >word; echo x >gone; touch -d 2020-01-01 word",
+    )?;
+    godwit(node, "backup create db")?;
+    let large = kept("large")?;
+    // Neither the size nor the time of modification shows this change.
+    inside(node, "db", "cd /data; rm gone; echo two >word; touch -d 2020-01-01 word")?;
+    let second = godwit(node, "backup create db")?;
+    ensure!(kept("large")? == large, "the unchanged file was copied again");
+    restores("two")?;
+
+    godwit(node, &format!("backup rm {}", text(&second["backup"]["backup"])))?;
+    inside(node, "db", "echo six >/data/word")?;
+    godwit(node, "backup create --volume data0")?;
+    restores("six")?;
+    godwit(node, "backup create db")?;
+    godwit(node, "backup restore db --name copy")?;
+    ensure!(inside(node, "copy", "cat /data/* | md5sum")? == inside(node, "db", "cat /data/* | md5sum")?);
+
+    godwit(node, "rm --force db")?;
+    mesh.until("the copy goes with its container", LONG, |_| refused(kept("large"), "No such file"))?;
+    godwit(node, &format!("deploy --name db {IDLE}")).map(drop)
 }
 
 fn read_only_store(_: &Mesh, node: &Node) -> Result<()> {

@@ -19,7 +19,7 @@ use crate::scan::{Moment, Scanner};
 use crate::sender::tell;
 use crate::tree::{CELL, Entry, Kind, Tree};
 use crate::wire::{FromSource, GREETING, SessionError, decode};
-use crate::{Form, LayerError, Limits, files};
+use crate::{Form, LayerError, Limits, Mirror, files};
 
 /// Databases rewrite pages of about this size.
 const PIECE: usize = 16 << 10;
@@ -41,6 +41,8 @@ pub struct TreeSaver {
     finished: Option<(Tree, Vec<Id>, Id)>,
     /// The [`Sender::generation`] for which `sent` and `finished` hold.
     generation: u64,
+    /// Takes the tree in place of the store.
+    mirror: Option<Mirror>,
 }
 
 impl TreeSaver {
@@ -57,7 +59,28 @@ impl TreeSaver {
             sent: Tree::default(),
             finished: None,
             generation: 0,
+            mirror: None,
         })
+    }
+
+    /// Saves the tree to a mirror, and only its root's hash to the store. Must precede the first round.
+    pub fn mirror_to(&mut self, mut mirror: Mirror) {
+        self.scanner.swap_index(&mut mirror.index);
+        self.mirror = Some(mirror);
+    }
+
+    /// Whether it saves to a mirror.
+    #[must_use]
+    pub const fn is_mirrored(&self) -> bool {
+        self.mirror.is_some()
+    }
+
+    /// Ends the saving, and returns the mirror for a later session.
+    #[must_use]
+    pub fn take_mirror(mut self) -> Option<Mirror> {
+        let mut mirror = self.mirror?;
+        self.scanner.swap_index(&mut mirror.index);
+        Some(mirror)
     }
 
     /// Prepares for [`Self::log`]. Must precede the first round.
@@ -79,6 +102,9 @@ impl TreeSaver {
     /// [`SessionError::Lost`] for the stream. A file that changes is one only at [`Moment::Stopped`].
     pub fn round(&mut self, sender: &mut Sender, moment: Moment) -> Result<u64, SessionError> {
         self.tree = self.scanner.scan(moment)?.tree;
+        if let Some(mirror) = &mut self.mirror {
+            return mirror.follow((&self.scanner, &self.tree), moment, || sender.probe());
+        }
         if std::mem::replace(&mut self.generation, sender.generation()) != sender.generation() {
             (self.sent, self.finished) = (Tree::default(), None);
         }
@@ -115,6 +141,9 @@ impl TreeSaver {
     /// # Errors
     /// Those of the stream.
     pub fn finish(&mut self, sender: &mut Sender) -> io::Result<Id> {
+        if self.is_mirrored() {
+            return sender.node(&self.root().0, Vec::new());
+        }
         if self.chunks.len() > 2 * self.tree.totals().chunks {
             let used: HashSet<Hash> = self.tree.chunks().map(|(_, hash)| hash).collect();
             self.chunks.retain(|hash, _| used.contains(hash));

@@ -20,7 +20,8 @@ use rustix::fs::OFlags;
 use rustix::io::Errno;
 use rustix::time::{ClockId, clock_gettime};
 
-use self::index::{Fingerprint, Id, Index, What};
+pub(crate) use self::index::Index;
+use self::index::{Fingerprint, Id, What};
 use self::listing::Listing;
 pub(crate) use self::syncs::News;
 use self::tracking::Tracking;
@@ -157,6 +158,11 @@ impl Scanner {
             is_logged: false,
             records: None,
         })
+    }
+
+    /// Exchanges what is known of the files. Must not be followed by a scan, unless it precedes the first.
+    pub(crate) const fn swap_index(&mut self, index: &mut Index) {
+        std::mem::swap(&mut self.index, index);
     }
 
     /// Gives the directory another path in error messages.

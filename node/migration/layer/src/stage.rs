@@ -263,6 +263,7 @@ impl Stage {
     pub fn sync(&mut self) -> Result<(), LayerError> {
         let changed = mem::take(&mut self.unsynced);
         if mem::take(&mut self.is_unsure) || changed.len() > FEW {
+            self.unwritten.clear();
             return rustix::fs::syncfs(&self.tree).map_err(LayerError::io("sync", &self.shown));
         }
         // All at once: what is left for each is a look at the file system's journal.

@@ -109,6 +109,11 @@ impl Sender {
         self.defers = true;
     }
 
+    /// Fails if the stream refuses bytes, and sends none.
+    pub fn probe(&mut self) -> io::Result<()> {
+        self.write.write(&[]).map(drop)
+    }
+
     /// Adds data.
     pub fn data(&mut self, bytes: &[u8]) -> io::Result<Id> {
         self.put(DATA, bytes)

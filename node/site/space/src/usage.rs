@@ -8,7 +8,8 @@ use std::path::Path;
 
 use godwit_api::view::DiskSpace;
 use godwit_config::storage::layout::{
-    BACKUP_CACHE, DETACHED_LOG, ENGINE, HANDOFFS, IMAGES, LEDGER, REPLACED, RESERVE, STANDBY, UPLOADS, USERS, WAL,
+    BACKUP_CACHE, BACKUP_COPY, DETACHED_LOG, ENGINE, HANDOFFS, IMAGES, LEDGER, REPLACED, RESERVE, STANDBY, UPLOADS,
+    USERS, WAL,
 };
 use godwit_config::storage::rebuild::ASIDE;
 use godwit_containers::containers::{ContainerFiles, EVICTED};
@@ -76,7 +77,7 @@ enum Place {
 /// Classifies a path in the data directory.
 fn place(names: &[&str]) -> Place {
     Place::Part(match names {
-        [ENGINE] | [ENGINE, "runc" | "pods"] => return Place::Mixed,
+        [ENGINE | UPLOADS] | [ENGINE, "runc" | "pods"] => return Place::Mixed,
         // A container's directory has its mounted root, which would count its image again.
         [ASIDE | REPLACED] | [ENGINE, EVICTED] | [ENGINE, _, "containers"] => return Place::CountedApart,
         [LEDGER | WAL] => "ledger",
@@ -86,7 +87,8 @@ fn place(names: &[&str]) -> Place {
         [ENGINE, _, "images" | "layers"] => "images",
         [STANDBY] => "standby",
         [IMAGES | BACKUP_CACHE] => "caches",
-        [UPLOADS | HANDOFFS] | [ENGINE, "staged" | "moves"] => "transfers",
+        [UPLOADS, name] if name.starts_with(BACKUP_COPY) => "caches",
+        [UPLOADS, _] | [HANDOFFS] | [ENGINE, "staged" | "moves"] => "transfers",
         [name] if name.starts_with(DETACHED_LOG) => "logs",
         [USERS] => "users",
         _ => "other",

@@ -110,7 +110,7 @@ impl Containers {
         if saver.state().only_asleep && members.iter().any(|member| member.sleep.is_none()) {
             return Err(ErrorKind::StillRunning);
         }
-        let is_backup = saver.state().is_backup;
+        let is_backup = saver.state().is_backup();
         // A job may never run while it is copied, and a session keeps the trees that it has opened.
         let is_new = saver.state().members.iter().filter(|sent| !sent.trees.is_empty()).count() < members.len();
         for member in members.iter_mut().filter(|one| {
@@ -257,7 +257,7 @@ impl SaveJob {
         }
         self.members.iter().try_for_each(|one| self.describe(one, saver, None))?;
         let Captured { taken, frozen, memory, dump } = match self.members[0].spec.deploy.kind {
-            Kind::Stateless if saver.is_backup || self.has_lasting_volume() => self.capture(saver, None)?,
+            Kind::Stateless if saver.is_backup() || self.has_lasting_volume() => self.capture(saver, None)?,
             Kind::Stateless => Captured::files(now(), Duration::ZERO),
             Kind::Stateful => self.capture(saver, memory)?,
         };
@@ -295,7 +295,7 @@ impl SaveJob {
             stays_stopped: saver.stopped.contains(&member.container)
                 && init.is_none()
                 && (self.members.len() > 1 || spec.deploy.options.host.schedule.is_some()),
-            lacks_layer: saver.is_backup && found.upper().is_none(),
+            lacks_layer: saver.is_backup() && found.upper().is_none(),
             needs: member.needs.clone(),
             asleep_since: idle_since.filter(|_| init.is_some()).cloned(),
         };
@@ -313,14 +313,17 @@ impl SaveJob {
     }
 
     fn capture(&self, saver: &mut SaverState, memory: Option<HookRequest>) -> Result<Captured, ErrorKind> {
-        let with_memory = memory.is_some();
+        let (with_memory, is_backup) = (memory.is_some(), saver.is_backup());
         for (member, sent) in self.members.iter().zip(&mut saver.members) {
             let mut found = member.found.clone();
-            if saver.is_backup && found.upper().is_none() {
+            if is_backup && found.upper().is_none() {
                 let empty = found.upper.insert(member.dir.join("layer"));
                 fs::create_dir(&*empty).map_err(ErrorKind::io("create", empty))?;
             }
             sent.follow(member.init, found.trees(), with_memory, saver.before_round.is_some())?;
+            if let Some(mirrors) = &mut saver.mirrors {
+                mirrors.attach(sent, &member.spec.deploy, found.volumes.iter().map(|(at, _)| at))?;
+            }
         }
         if self.running().is_empty() {
             let taken = now();

@@ -98,8 +98,8 @@ pub struct SaverState {
     pub sender: Sender,
     /// Whether written pages are tracked between checkpoints. Otherwise each freeze reads all memory.
     pub is_tracking: bool,
-    /// Whether the volumes are saved in any case: also of a stateless container, and without a writable layer.
-    pub is_backup: bool,
+    /// Set for a backup. It saves the volumes in any case: also of a stateless container, and without a writable layer.
+    pub(crate) mirrors: Option<export::Mirrors>,
     /// Whether the container is frozen for a move that has ended, so that its files are read as they lie.
     pub has_departed: bool,
     /// Whether a group that has woken is refused, and so is never frozen.
@@ -137,6 +137,8 @@ pub struct MemberSaver {
     run: Option<Init>,
     pub memory: Option<MemorySaver>,
     pub trees: Vec<TreeSaver>,
+    /// The name of each tree's mirror, by the tree's index.
+    mirrored: BTreeMap<usize, String>,
     /// The nonce of a sleep, with the nodes of its images and its memory. They do not change while it lasts.
     pub asleep: Option<(u64, [Id; 2])>,
 }
@@ -155,7 +157,7 @@ impl Saver {
         Self(Arc::new(Mutex::new(SaverState {
             sender,
             is_tracking: true,
-            is_backup: false,
+            mirrors: None,
             has_departed: false,
             only_asleep: false,
             followers,
@@ -171,12 +173,6 @@ impl Saver {
     pub fn with_followers(self, followers: &[ContainerId]) -> Self {
         self.state().members.resize_with(1 + followers.len(), MemberSaver::default);
         self.state().followers = followers.to_vec();
-        self
-    }
-
-    /// Saves the volumes of any container, also of one that no standby could take over.
-    pub fn for_backup(self) -> Self {
-        self.state().is_backup = true;
         self
     }
 
@@ -242,7 +238,7 @@ impl MemberSaver {
         with_log: bool,
     ) -> Result<(), ErrorKind> {
         if self.trees.is_empty() || (run.is_some() && self.run != run) {
-            self.trees = open_trees(&roots?, with_log)?;
+            (self.trees, self.mirrored) = (open_trees(&roots?, with_log)?, BTreeMap::new());
         }
         if self.run != run {
             (self.memory, self.run) = (None, run);
@@ -261,6 +257,10 @@ impl MemberSaver {
 }
 
 impl SaverState {
+    pub(crate) const fn is_backup(&self) -> bool {
+        self.mirrors.is_some()
+    }
+
     /// Sends what has changed in running containers, until little is left or the rounds stop shrinking.
     pub fn catch_up(&mut self, with_memory: bool) -> Result<(), ErrorKind> {
         if with_memory && !self.is_tracking {

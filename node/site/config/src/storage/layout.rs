@@ -66,6 +66,9 @@ pub const IMAGES: &str = "images";
 /// Image archives and backups while they are transferred. Emptied at each start.
 pub const UPLOADS: &str = "uploads";
 
+/// The beginning of the name of each local copy of a backup in [`UPLOADS`].
+pub const BACKUP_COPY: &str = "copy-";
+
 /// One directory for each open handoff. The run directory has one of the same name.
 pub const HANDOFFS: &str = "handoffs";
 

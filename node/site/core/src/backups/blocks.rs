@@ -109,7 +109,8 @@ impl Backups {
             let write = move || source.write_segment(&directory).map_err(|error| ApiProblem::failed(&error));
             let (first, last) = blocking(write).await?;
             writer.is_clean = false;
-            upload(&restic, &scratch.0, &site, &segment::tags(&self.mesh_tag(), first, last), &|_, _| ()).await?;
+            let tags = segment::tags(&self.mesh_tag(), first, last);
+            upload(&restic, (&scratch.0, &["."]), None, (&site, &tags), &|_, _| ()).await?;
             writer.is_clean = true;
         }
         Ok(())

@@ -2,7 +2,6 @@
 //!
 //! Invariant: a sleeper's checkpoint is part of it, and is copied outside the group's queue, so that no waking waits for it.
 
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,12 +14,14 @@ use godwit_containers::disk::free_bytes;
 use godwit_containers::migration::saved::export::local_session;
 use godwit_containers::migration::saved::{Saved, Saver};
 use godwit_containers::traits::ProtectionOps;
+use godwit_layer::Mirror;
 use godwit_ledger::state::State;
 use godwit_protocol::ContainerId;
 use godwit_protocol::container::Kind as ContainerKind;
 use godwit_protocol::sleep::Phase;
 
-use super::{Backups, Setback, Stopped, blocking, local};
+use super::manifest::VOLUMES;
+use super::{Backups, LocalCopy, Setback, Stopped, blocking, local};
 use crate::activity::Request;
 use crate::loop_core::LoopCore;
 use crate::problem::engine;
@@ -36,6 +37,7 @@ const SPARE_BYTES: u64 = 256 << 20;
 /// A checkpoint on the local disk.
 pub struct Captured {
     pub saved: Saved,
+    pub copy: LocalCopy,
     /// The ledger's state of that time.
     pub state: State,
     /// The nonce of the sleep that it is of.
@@ -49,9 +51,11 @@ enum Content {
     Sleeper(u64),
 }
 
+type Copied = Result<(Saved, LocalCopy), Stopped>;
+
 /// The outcome of a turn in the group's queue.
 enum Turn {
-    Awake(Result<Saved, Stopped>),
+    Awake(Box<Copied>),
     Asleep(u64),
 }
 
@@ -61,21 +65,18 @@ impl Backups {
         self.context.sleepers().of(container).filter(|sleep| sleep.phase == Phase::Asleep).map(|sleep| sleep.nonce)
     }
 
-    pub async fn capture(
-        self: &Arc<Self>,
-        container: ContainerId,
-        pack: PathBuf,
-        with_memory: bool,
-    ) -> Result<Captured, Stopped> {
+    pub async fn capture(self: &Arc<Self>, container: ContainerId, with_memory: bool) -> Result<Captured, Stopped> {
         self.check_room(container).await?;
-        let mut copy: Option<(u64, Result<Saved, Stopped>)> = None;
+        let mut copy: Option<(u64, Copied)> = None;
         for sleeps in 0..=SLEEPS_MAX {
-            let (turn, state) = self.save_unless_asleep(container, pack.clone(), with_memory).await?;
+            let (turn, state) = self.save_unless_asleep(container, with_memory).await?;
             copy = match (turn, copy) {
-                (Turn::Awake(saved), _) => return Ok(Captured { saved: saved?, state, sleep: None }),
+                (Turn::Awake(saved), _) => {
+                    return saved.map(|(saved, copy)| Captured { saved, copy, state, sleep: None });
+                }
                 // Only a later turn proves that no waking, move or removal has touched the files during the copy.
                 (Turn::Asleep(nonce), Some((copied, saved))) if copied == nonce => {
-                    return Ok(Captured { saved: saved?, state, sleep: Some(nonce) });
+                    return saved.map(|(saved, copy)| Captured { saved, copy, state, sleep: Some(nonce) });
                 }
                 (Turn::Asleep(_), _) if sleeps == SLEEPS_MAX => break,
                 (Turn::Asleep(nonce), _) => {
@@ -87,7 +88,7 @@ impl Backups {
                         }
                     };
                     tokio::select! {
-                        saved = self.save(&members, &pack, Content::Sleeper(nonce)) => Some((nonce, saved)),
+                        saved = self.save(&members, Content::Sleeper(nonce)) => Some((nonce, saved)),
                         () = waking => None,
                     }
                 }
@@ -99,7 +100,6 @@ impl Backups {
     async fn save_unless_asleep(
         self: &Arc<Self>,
         container: ContainerId,
-        pack: PathBuf,
         with_memory: bool,
     ) -> Result<(Turn, State), ApiProblem> {
         let this = Arc::clone(self);
@@ -112,7 +112,7 @@ impl Backups {
             Ok::<_, ApiProblem>(core.in_turn(claim, async move {
                 let turn = match this.sleep_of(&container) {
                     Some(nonce) => Turn::Asleep(nonce),
-                    None => Turn::Awake(this.save(&state.group_members(&container), &pack, content).await),
+                    None => Turn::Awake(Box::new(this.save(&state.group_members(&container), content).await)),
                 };
                 Ok((turn, state))
             }))
@@ -130,23 +130,27 @@ impl Backups {
             Ok(files.iter().flat_map(ContainerFiles::trees).map(|tree| godwit_os::disk::measure_tree(tree).bytes).sum())
         };
         let bytes: u64 = blocking(measure).await?;
-        let (needed, free) =
-            (bytes + bytes.max(SPARE_BYTES), free_bytes(&self.context.config.data_dir).map_err(local)?);
+        let lacking = bytes.saturating_sub(members.first().map_or(0, |leader| self.kept_bytes(leader)));
+        let (needed, free) = (lacking + SPARE_BYTES, free_bytes(&self.context.config.data_dir).map_err(local)?);
         if free >= needed {
             return Ok(());
         }
         Err(local(std::io::Error::other(format!("they need {} MiB, and {} MiB are free", needed >> 20, free >> 20))))
     }
 
-    async fn save(self: &Arc<Self>, members: &[ContainerId], pack: &Path, content: Content) -> Result<Saved, Stopped> {
+    async fn save(self: &Arc<Self>, members: &[ContainerId], content: Content) -> Copied {
         let (leader, runtime) = (members[0], &self.context.runtime);
-        if pack.exists() {
-            godwit_containers::disk::remove_tree(pack).await.map_err(local)?;
-        }
+        let mut copy = self.take_copy(leader)?;
         let (this, sleep) = (Arc::clone(self), if let Content::Sleeper(nonce) = content { Some(nonce) } else { None });
-        let is_wanted = move || sleep.is_none() || this.sleep_of(&leader) == sleep;
-        let (sender, receiving) = local_session(pack, is_wanted).map_err(local)?;
-        let saver = Saver::new(sender).with_followers(&members[1..]).for_backup();
+        let scratch = Arc::clone(&copy.scratch);
+        let is_wanted = move || {
+            // The thread that saves outlives a caller that gives up, and the directory is removed after both.
+            let _writes_there = &scratch;
+            sleep.is_none() || this.sleep_of(&leader) == sleep
+        };
+        let (sender, receiving) = local_session(&copy.pack(), is_wanted).map_err(local)?;
+        let (volumes, known) = (copy.files().join(VOLUMES), std::mem::take(&mut copy.mirrors));
+        let saver = Saver::new(sender).with_followers(&members[1..]).for_backup(volumes, known);
         saver.state().only_asleep = sleep.is_some();
         let _standby =
             OptionFuture::from((content == Content::Memory).then(|| self.protector.pause_copies(leader))).await;
@@ -167,10 +171,15 @@ impl Backups {
         });
         blocking(move || {
             let committed = saved.as_ref().map_or(Ok(0), |saved| saver.commit(Some(saved.root), &[]));
-            drop(saver);
+            copy.mirrors = saver.into_mirrors();
             // A full disk shows at the sender only as a broken pipe.
             let received = receiving.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
-            received.and(committed).map(|_| saved).map_err(local)
+            received.and(committed).map_err(local)?;
+            if saved.is_ok() {
+                copy.retain(VOLUMES, |name| copy.mirrors.contains_key(name)).map_err(local)?;
+                copy.mirrors.values_mut().try_for_each(Mirror::sync).map_err(local)?;
+            }
+            Ok(saved.map(|saved| (saved, copy)))
         })
         .await?
     }

@@ -93,7 +93,7 @@ impl Snapshot {
 
 impl Found {
     /// Whether a user who is confined to `viewer` may know of it. Another mesh's tenant of the same name is a stranger.
-    fn is_shown_to(&self, viewer: Option<&str>) -> bool {
+    pub(super) fn is_shown_to(&self, viewer: Option<&str>) -> bool {
         viewer.is_none() || self.view.tenant == viewer.map(escaped) && !self.view.other_mesh
     }
 

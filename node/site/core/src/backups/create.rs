@@ -1,6 +1,6 @@
 //! Takes one backup of a local container with its group: a checkpoint to the local disk first, and then the upload.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 use std::sync::Arc;
@@ -14,6 +14,7 @@ use godwit_containers::traits::ImageOps;
 use godwit_ledger::state::State;
 use godwit_options::RunOptions;
 use godwit_options::clock::now;
+use godwit_os::disk::{measure_tree, remove_tree};
 use godwit_protocol::{ContainerId, Hash, Millis, Time};
 use serde::Deserialize;
 use tracing::{info, warn};
@@ -21,10 +22,10 @@ use tracing::{info, warn};
 use super::capture::Captured;
 use super::catalog::{SHORT_ID, forget, tags};
 use super::lineage::Provenance;
-use super::manifest::{IMAGES, Manifest, Member, STATE, VOLUMES};
+use super::manifest::{IMAGES, Manifest, Member, STATE};
 use super::restic::{Cause, LONG_WAIT, Restic, SHORT_WAIT};
 use super::surroundings::{Surroundings, services};
-use super::{Backups, Found, Progress, Scratch, Stopped, Writer, blocking, local, noted};
+use super::{Backups, Found, LocalCopy, Progress, Stopped, Writer, blocking, local, noted};
 use crate::context::SiteContext;
 use crate::problem::{engine, unknown};
 use crate::spec::{self, Registered};
@@ -156,7 +157,7 @@ impl Backups {
         occasion: Occasion<'_>,
         progress: Progress<'_>,
     ) -> Result<Taken, Stopped> {
-        let (restic, scratch) = (Restic::new(self, store)?, Scratch::new(&self.context)?);
+        let restic = Restic::new(self, store)?;
         // This also spares the container a freeze while the store does not answer.
         writer.clean_up(&restic).await?;
         let (state, began) = (self.context.ledger.borrow().clone(), now());
@@ -166,21 +167,23 @@ impl Backups {
         }
         let is_first = self.book.lock().records.get(&container).is_none_or(|record| record.last.is_none());
         let _turn = OptionFuture::from(is_first.then(|| self.protector.first_copies.turn())).await;
-        let (pack, files) = (scratch.0.join("checkpoint"), scratch.0.join("files"));
-        let Captured { saved, state, sleep } = Box::pin(self.capture(container, pack.clone(), with_memory)).await?;
+        let Captured { saved, copy, state, sleep } = Box::pin(self.capture(container, with_memory)).await?;
         let digest =
             state_digest(&state, &container, &sleep.map_or(saved.root.to_vec(), |nonce| nonce.to_le_bytes().to_vec()));
         if let Some(confirmed) = occasion.confirm(&digest, saved.taken) {
+            self.keep_copy(copy).await;
             return Ok(confirmed);
         }
         let surroundings = self.surroundings(&state, &container).await;
-        let (to, context) = (files.clone(), Arc::clone(&self.context));
-        let (manifest, memory, data, gaps) =
-            blocking(move || in_background(|| export(&pack, &to, &context, &state, surroundings))).await?;
-        for image in manifest.containers.iter().map(|one| one.image).collect::<BTreeSet<_>>() {
+        let (files, context) = (copy.files(), Arc::clone(&self.context));
+        let ((manifest, memory, data, gaps), copy) =
+            blocking(move || Ok((in_background(|| export(&copy, &context, &state, surroundings))?, copy))).await?;
+        for image in manifest.containers.iter().map(|one| one.image) {
             let directory = files.join(IMAGES).join(image.to_string());
-            fs::create_dir_all(&directory).map_err(local)?;
-            self.context.runtime.save_image(image, directory).await.map_err(engine)?;
+            if !directory.exists() {
+                fs::create_dir(&directory).map_err(local)?;
+                self.context.runtime.save_image(image, directory).await.map_err(engine)?;
+            }
         }
         let scheduled = matches!(occasion, Occasion::Schedule(_));
         let backup = BackupView { taken_ms: saved.taken, memory, scheduled, ..manifest.describe(&files) };
@@ -189,8 +192,9 @@ impl Backups {
         if gaps.is_empty() {
             tags += &format!(",state={digest}");
         }
-        let (backup, added_bytes) =
-            self.send((store, writer), &files, backup, (scheduled.then_some(container), &tags), progress).await?;
+        let (backup, added_bytes) = self
+            .send((store, writer), (copy, &["."]), backup, (scheduled.then_some(container), &tags), progress)
+            .await?;
         let frozen_ms = Millis(saved.frozen.as_millis().try_into().unwrap_or(u64::MAX));
         info!(%container, store = store.name, backup = backup.backup, added_bytes, frozen_ms = frozen_ms.0, "took a backup");
         let lack = (!gaps.is_empty()).then(|| {
@@ -201,22 +205,28 @@ impl Backups {
         Ok((CreatedBackup { backup, added_bytes, frozen_ms, notes: Vec::new() }, lack))
     }
 
-    /// Uploads a backup's files, tagged with its schedule and `more_tags`. Returns its complete view, and the bytes that were new.
+    /// Uploads some paths of a copy, tagged with its schedule and `more_tags`, and keeps the copy. Returns the backup's complete view,
+    /// and the bytes that were new.
     pub async fn send(
         &self,
         (store, writer): (&BackupStore, &mut Writer),
-        files: &Path,
+        (mut copy, paths): (LocalCopy, &[&str]),
         mut backup: BackupView,
         (schedule, more_tags): (Option<ContainerId>, &str),
         progress: Progress<'_>,
     ) -> Result<(BackupView, u64), Stopped> {
-        let (restic, measured) = (Restic::new(self, store)?, files.to_owned());
-        backup.size_bytes = blocking(move || Ok(godwit_os::disk::measure_tree(&measured).bytes)).await?;
+        let (restic, files) = (Restic::new(self, store)?, copy.files());
+        let measured = Vec::from_iter(paths.iter().map(|path| files.join(path)));
+        backup.size_bytes = blocking(move || Ok(measured.iter().map(|path| measure_tree(path).bytes).sum())).await?;
         (backup.store, backup.site_name) = (store.name.clone(), self.context.name_of(&self.context.me));
         let (tags, was_clean) =
             (tags(&backup, &self.mesh_tag(), schedule) + more_tags, std::mem::take(&mut writer.is_clean));
-        let Summary { snapshot_id, data_added } = upload(&restic, files, &backup.site_name, &tags, progress).await?;
+        let parent = copy.snapshots.get(&store.name).map(String::as_str);
+        let Summary { snapshot_id, data_added } =
+            upload(&restic, (&files, paths), parent, (&backup.site_name, &tags), progress).await?;
         (backup.backup, writer.is_clean) = (format!("{snapshot_id:.SHORT_ID$}"), was_clean);
+        copy.snapshots.insert(store.name.clone(), snapshot_id);
+        self.keep_copy(copy).await;
         Ok((backup, data_added))
     }
 }
@@ -238,28 +248,19 @@ fn host_path_gap(name: &str, options: &RunOptions) -> Option<Gap> {
     (!paths.is_empty()).then(|| (format!("what {name} keeps on the host in {}", paths.join(", ")), remedy))
 }
 
-/// Turns a checkpoint into a backup's files, without the images. Also returns whether it has memory, its data's digest, and
+/// Completes a copy's files from its checkpoint, but for new images. Also returns whether it has memory, its data's digest, and
 /// its gaps. Blocks.
 fn export(
-    pack: &Path,
-    files: &Path,
+    copy: &LocalCopy,
     context: &SiteContext,
     state: &State,
     surroundings: Surroundings,
 ) -> Result<(Manifest, bool, Hash, Vec<Gap>), ApiProblem> {
+    let (pack, files) = (&copy.pack(), &copy.files());
     let checkpoint = Arc::new(Unpacked::open_group(pack).map_err(local)?);
-    let (mut containers, mut gaps, mut written) = (Vec::new(), Vec::new(), BTreeSet::new());
+    let (mut containers, mut gaps) = (Vec::new(), Vec::new());
     for member in checkpoint.members() {
-        let (deploy, mut volumes) = (&member.spec.deploy, BTreeMap::new());
-        for at in member.volume_paths() {
-            // No named volume has an `@`.
-            let unnamed = || format!("{}@{}", deploy.name, Hash::of_parts("godwit/volume", &[at.as_bytes()]).short());
-            let name = deploy.volume_named_at(&at).cloned().unwrap_or_else(unnamed);
-            if written.insert(name.clone()) {
-                member.export_volume(&at, files.join(VOLUMES).join(&name)).map_err(local)?;
-            }
-            volumes.insert(at, name);
-        }
+        let (deploy, volumes) = (&member.spec.deploy, member.mirror_names());
         gaps.extend(host_path_gap(&deploy.name, &deploy.options));
         gaps.extend(member.lacks_layer().then(|| {
             let part = format!("the files of {} outside its volumes, which the engine hides", deploy.name);
@@ -282,19 +283,23 @@ fn export(
     }
     checkpoint.export_rest(&files.join(STATE)).map_err(local)?;
     let manifest = Manifest { surroundings, ..Manifest::new(containers) };
-    manifest.write(files).and_then(|()| godwit_os::disk::remove_tree(pack)).map_err(local)?;
+    manifest.check_trees(files)?;
+    let images = BTreeSet::from_iter(manifest.containers.iter().map(|one| one.image.to_string()));
+    copy.retain(IMAGES, |name| images.contains(name)).map_err(local)?;
+    manifest.write(files).and_then(|()| remove_tree(pack)).map_err(local)?;
     Ok((manifest, checkpoint.is_resumable(), checkpoint.data_digest(), gaps))
 }
 
+/// Runs `restic backup` on paths in a directory. It does not read the files that are unchanged since the snapshot `parent`.
 pub(super) async fn upload(
     restic: &Restic<'_>,
-    files: &Path,
-    site: &str,
-    tags: &str,
+    (files, paths): (&Path, &[&str]),
+    parent: Option<&str>,
+    (site, tags): (&str, &str),
     progress: Progress<'_>,
 ) -> Result<Summary, Stopped> {
-    // All files are new, so no earlier snapshot could spare reading one.
-    let arguments = ["backup", "--json", "--force", "--host", site, "--tag", tags, "."];
+    let base = parent.map_or_else(|| "--force".to_owned(), |id| format!("--parent={id}"));
+    let arguments = [&["backup", "--json", &base, "--host", site, "--tag", tags], paths].concat();
     match restic.locking_in(files, &arguments, LONG_WAIT, progress).await {
         Ok(output) => Summary::of(&output).ok_or_else(|| {
             ApiProblem::new(Kind::Failed, "restic has named no snapshot").remedy("install restic 0.14 or newer").into()
@@ -307,6 +312,10 @@ pub(super) async fn upload(
             if failure.cause == Cause::Full {
                 // Frees what this upload and deleted backups have left, without needing room for that.
                 drop(restic.locking(&["prune", "--quiet", "--max-repack-size=0"], SHORT_WAIT).await);
+            }
+            if parent.is_some() && failure.cause == Cause::Other {
+                // The parent may have been deleted.
+                return Box::pin(upload(restic, (files, paths), None, (site, tags), progress)).await;
             }
             Err(failure.into())
         }

@@ -4,9 +4,10 @@
 //! prune from the download, also that of another mesh.
 
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use godwit_api::error::{ApiProblem, Kind};
+use godwit_api::view::RestoreBackup;
 use godwit_containers::disk::free_bytes;
 use godwit_options::clock::now;
 use godwit_protocol::Millis;
@@ -23,7 +24,30 @@ const SPARE_BYTES: u64 = 128 << 20;
 pub(super) const PIN: Millis = Millis(3_600_000);
 const PIN_RENEWAL: Millis = Millis(300_000);
 
+/// The time in which a restore at the caller's own site follows the caller's reading of the backup.
+const PLANNED: Duration = Duration::from_secs(10);
+
 impl Backups {
+    /// Finds a backup, and reads its manifest. The order that a restore's caller sends to its own site names the whole id, and
+    /// so runs no restic again: each run takes half a second to derive its key.
+    pub async fn find_with_manifest(
+        &self,
+        request: &RestoreBackup,
+        viewer: Option<&str>,
+    ) -> Result<(Found, Manifest), ApiProblem> {
+        let planned = self.planned.lock().take_if(|(at, found, _)| {
+            let is_same = found.id == request.backup && request.store.as_ref() == Some(&found.view.store);
+            is_same && at.elapsed() < PLANNED && found.is_shown_to(viewer)
+        });
+        if let Some((_, found, manifest)) = planned {
+            return Ok((found, manifest));
+        }
+        let found = self.find(request, viewer).await?;
+        let manifest = self.manifest(&found).await?;
+        *self.planned.lock() = Some((Instant::now(), found.clone(), manifest.clone()));
+        Ok((found, manifest))
+    }
+
     /// Keeps the schedules of all sites from deleting a backup for a while.
     pub async fn pin(&self, found: &Found) {
         if self.book.lock().pins.get(&found.id).is_some_and(|at| now().since(*at) < PIN_RENEWAL) {

@@ -1,7 +1,7 @@
 //! Backups in restic's format: the operator's stores, taking backups on demand and on schedule, and reading them back.
 //!
 //! ```text
-//! checkpoint ─► local pack ─► directory (manifest) ─► restic ─► store ─► restic ─► directory ─► restore
+//! checkpoint ─► local copy (manifest) ─► restic ─► store ─► restic ─► directory ─► restore
 //! ```
 //!
 //! Invariant: neither a freeze nor a handoff waits for a store.
@@ -11,6 +11,7 @@ mod blocks;
 mod capture;
 pub mod catalog;
 mod check;
+mod copies;
 mod create;
 mod download;
 mod images;
@@ -40,6 +41,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 pub use catalog::Found;
+pub use copies::LocalCopy;
 use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::operation::BackupBook;
 use godwit_config::storage::layout::UPLOADS;
@@ -78,6 +80,9 @@ pub struct Backups {
     /// The time of the last `godwit backup rm`, which may have made room.
     removed: Mutex<Option<Instant>>,
     fetched: tokio::sync::Mutex<blocks::Fetched>,
+    copies: copies::KeptCopies,
+    /// The backup that a restore's caller has just read, for the restore at this site.
+    planned: Mutex<Option<(Instant, Found, manifest::Manifest)>>,
     /// The stores whose directories are on this machine's own disk although nobody has asked for that.
     mount_findings: Mutex<Vec<StoreFinding>>,
 }
@@ -137,12 +142,15 @@ impl Backups {
             locks: Mutex::default(),
             removed: Mutex::default(),
             fetched: Default::default(),
+            copies: Default::default(),
+            planned: Mutex::default(),
             mount_findings: Mutex::default(),
         });
         Arc::clone(&this).keep_shared();
         Arc::clone(&this).keep_mounts_known();
         Arc::clone(&this).keep_retention();
         Arc::clone(&this).keep_blocks();
+        Arc::clone(&this).keep_copies_bounded();
         Arc::clone(&this).keep_checked(states.clone());
         Arc::clone(&this).follow_schedules(states);
         this
@@ -159,7 +167,11 @@ pub struct Scratch(pub PathBuf);
 
 impl Scratch {
     pub fn new(context: &SiteContext) -> Result<Self, ApiProblem> {
-        let path = context.config.data_dir.join(UPLOADS).join(format!("backup-{:08x}", rand::random::<u32>()));
+        Self::named(context, "backup-")
+    }
+
+    fn named(context: &SiteContext, prefix: &str) -> Result<Self, ApiProblem> {
+        let path = context.config.data_dir.join(UPLOADS).join(format!("{prefix}{:08x}", rand::random::<u32>()));
         Self::create(&path).and_then(|()| std::path::absolute(&path)).map(Self).map_err(local)
     }
 
@@ -178,7 +190,7 @@ impl Drop for Scratch {
 /// The problem of a failure on this site's own disk.
 pub fn local(error: impl std::error::Error) -> ApiProblem {
     ApiProblem::new(Kind::Failed, format!("cannot keep the backup's temporary files: {}", chain(&error)))
-        .remedy("the site's data directory needs room for the image, and twice for the container's files")
+        .remedy("the site's data directory needs room for the image and the container's files")
 }
 
 pub async fn blocking<T: Send + 'static>(

@@ -17,7 +17,7 @@ const LISTED_MAX: usize = 8;
 
 impl Backups {
     /// The backup with the request's id, or else the newest of its container or volume.
-    pub async fn find(&self, request: &RestoreBackup, viewer: Option<&str>) -> Result<Found, ApiProblem> {
+    pub(super) async fn find(&self, request: &RestoreBackup, viewer: Option<&str>) -> Result<Found, ApiProblem> {
         let (name, tenant) = (&request.backup, request.tenant.as_deref().map(escaped));
         let (found, mut failed) = self.survey(request.store.as_deref(), viewer).await?;
         if let Some(one) = found.iter().find(|one| one.has_id(name)) {

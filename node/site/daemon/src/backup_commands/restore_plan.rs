@@ -48,8 +48,7 @@ impl BackupCommands {
         request: &RestoreBackup,
         viewer: Option<&str>,
     ) -> Result<RestorePlan, ApiProblem> {
-        let found = self.backups.find(request, viewer).await?;
-        let manifest = self.backups.manifest(&found).await?;
+        let (found, manifest) = self.backups.find_with_manifest(request, viewer).await?;
         self.fit_restore(found, manifest, request).await
     }
 

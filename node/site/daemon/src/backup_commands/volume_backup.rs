@@ -1,6 +1,5 @@
 //! Takes a backup of one volume: from a checkpoint of its containers, or from its directory if it is kept.
 
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use godwit_api::caller::Caller;
@@ -8,11 +7,10 @@ use godwit_api::error::ApiProblem;
 use godwit_api::operation::{Operation, Target, VolumeScope};
 use godwit_api::view::{BackupView, CreatedBackup, VolumeView};
 use godwit_containers::blocking::in_background;
-use godwit_containers::migration::saved::Unpacked;
 use godwit_containers::tree_move::copy_whole;
 use godwit_daemon_core::admission::Principal;
-use godwit_daemon_core::backups::manifest::{LoneVolume, Manifest, VOLUMES};
-use godwit_daemon_core::backups::{Progress, Scratch, blocking, local};
+use godwit_daemon_core::backups::manifest::{LoneVolume, MANIFEST, Manifest, VOLUMES};
+use godwit_daemon_core::backups::{LocalCopy, Progress, blocking, local};
 use godwit_daemon_core::loop_core::Completion;
 use godwit_daemon_core::remote::wire::Frame;
 use godwit_daemon_core::volumes::not_kept;
@@ -60,17 +58,17 @@ impl BackupCommands {
         by: &Principal,
         progress: Progress<'_>,
     ) -> Result<CreatedBackup, ApiProblem> {
-        let (store, scratch) = (self.backups.store(store.as_deref())?, Scratch::new(&self.context)?);
+        let store = self.backups.store(store.as_deref())?;
         let mut writer = self.backups.writer(&store.name).await;
-        let (id, files) = (VolumeId::new(of.scope, &name), scratch.0.join("files"));
-        std::fs::create_dir_all(files.join(VOLUMES)).map_err(local)?;
-        let (tree, mut notes, mut guards) = (files.join(VOLUMES).join(&name), Vec::new(), Vec::new());
+        let (id, tree) = (VolumeId::new(of.scope, &name), format!("{VOLUMES}/{name}"));
+        let (mut notes, mut guards) = (Vec::new(), Vec::new());
         let users = Vec::from_iter(self.context.ledger.borrow().volume_users(&id));
-        let (taken_ms, frozen_ms) = if let Some(&user) = users.first() {
+        let (copy, taken_ms, frozen_ms) = if let Some(&user) = users.first() {
             users.iter().try_for_each(|user| self.check_may_enter(user, by))?;
-            let (pack, name) = (scratch.0.join("checkpoint"), name.clone());
-            let captured = Box::pin(self.backups.capture(user, pack.clone(), false)).await?;
-            blocking(move || in_background(|| extract(&pack, &name, tree))).await?;
+            let captured = Box::pin(self.backups.capture(user, false)).await?;
+            if !captured.copy.files().join(&tree).exists() {
+                return Err(not_kept(&name));
+            }
             guards.extend(
                 captured
                     .state
@@ -80,33 +78,27 @@ impl BackupCommands {
             );
             let unflushed = "the volume's container is asleep, and only its own backup has what it has yet to write";
             notes.extend(captured.sleep.map(|_| unflushed.to_owned()));
-            (captured.saved.taken, Millis(captured.saved.frozen.as_millis().try_into().unwrap_or(u64::MAX)))
+            let frozen_ms = Millis(captured.saved.frozen.as_millis().try_into().unwrap_or(u64::MAX));
+            (captured.copy, captured.saved.taken, frozen_ms)
         } else {
             let _lock = self.volumes.lock(&of, &name).await?;
             let kept = self.context.volume_store().directory(&id);
             if !kept.exists() {
                 return Err(not_kept(&name));
             }
-            blocking(move || in_background(|| copy_whole(&kept, &tree).map_err(local))).await?;
+            let copy = LocalCopy::new(&self.context, None)?;
+            let to = copy.files().join(&tree);
+            blocking(move || in_background(|| copy_whole(&kept, &to).map_err(local))).await?;
             guards.extend(guard_of_kept(&self.context.ledger.borrow(), &id, &self.context.me));
-            (now(), Millis(0))
+            (copy, now(), Millis(0))
         };
         let manifest =
             Manifest { volume: Some(LoneVolume { name, tenant: of.tenant, guards }), ..Manifest::new(Vec::new()) };
-        let (view, directory) = (BackupView { taken_ms, ..manifest.describe(&files) }, files.clone());
+        let (view, directory) = (BackupView { taken_ms, ..manifest.describe(&copy.files()) }, copy.files());
         blocking(move || manifest.write(&directory).map_err(local)).await?;
         let (backup, added_bytes) =
-            self.backups.send((&store, &mut writer), &files, view, (None, ""), progress).await?;
+            self.backups.send((&store, &mut writer), (copy, &[MANIFEST, &tree]), view, (None, ""), progress).await?;
         info!(volume = %id.name, store = store.name, backup = backup.backup, added_bytes, "took a backup");
         Ok(CreatedBackup { backup, added_bytes, frozen_ms, notes })
     }
-}
-
-/// Writes one named volume of a checkpoint into a new directory, and deletes the checkpoint. Blocks.
-fn extract(pack: &Path, name: &str, to: PathBuf) -> Result<(), ApiProblem> {
-    let members = Arc::new(Unpacked::open_group(pack).map_err(local)?).members();
-    let user = members.iter().find_map(|one| Some((one, one.spec.deploy.options.named_volumes.get(name)?)));
-    let (member, at) = user.ok_or_else(|| not_kept(name))?;
-    member.export_volume(at, to).map_err(local)?;
-    godwit_os::disk::remove_tree(pack).map_err(local)
 }

@@ -1,17 +1,71 @@
-//! Splits a checkpoint for a backup: its volumes become ordinary directories, and all else stays a pack.
+//! Splits a checkpoint for a backup: its volumes go to ordinary directories, and all else to a pack.
 
-use std::fs;
+use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 
+use godwit_layer::{Mirror, SessionError};
 use godwit_oci::member::SHM;
 use godwit_pack::{Id, Sender, Store};
 use godwit_protocol::Hash;
 
-use super::{GROUP, Unpacked, member_nodes};
-use crate::ErrorKind;
+use super::{GROUP, MemberSaver, Saver, Unpacked, member_nodes};
+use crate::{Deploy, ErrorKind};
+
+/// The directory with a backup's volumes, and the mirrors in it that no tree has taken.
+pub(crate) struct Mirrors {
+    directory: PathBuf,
+    idle: BTreeMap<String, Mirror>,
+}
+
+/// The name of the directory that has a volume in a backup. None for a shared `/dev/shm`, which stays in the pack.
+fn mirror_name(deploy: &Deploy, at: &str) -> Option<String> {
+    // No named volume has an `@`.
+    let unnamed = || format!("{}@{}", deploy.name, Hash::of_parts("godwit/volume", &[at.as_bytes()]).short());
+    (!is_shared_shm(deploy, at)).then(|| deploy.volume_named_at(at).cloned().unwrap_or_else(unnamed))
+}
+
+fn is_shared_shm(deploy: &Deploy, at: &str) -> bool {
+    at == SHM && deploy.shared_ipc().is_some()
+}
+
+impl Mirrors {
+    /// Gives each of a member's volumes its mirror, unless it has that from an earlier attempt.
+    pub(crate) fn attach<'a>(
+        &mut self,
+        member: &mut MemberSaver,
+        deploy: &Deploy,
+        mount_points: impl Iterator<Item = &'a String>,
+    ) -> Result<(), SessionError> {
+        // The first tree is the writable layer.
+        for ((index, tree), at) in member.trees.iter_mut().enumerate().skip(1).zip(mount_points) {
+            if let Some(name) = mirror_name(deploy, at).filter(|_| !tree.is_mirrored()) {
+                tree.mirror_to(self.idle.remove(&name).map_or_else(|| Mirror::open(&self.directory.join(&name)), Ok)?);
+                member.mirrored.insert(index, name);
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Saver {
+    /// Saves the volumes of any container to ordinary directories in `directory`. `known` are the mirrors of an earlier backup there.
+    pub fn for_backup(self, directory: PathBuf, known: BTreeMap<String, Mirror>) -> Self {
+        self.state().mirrors = Some(Mirrors { directory, idle: known });
+        self
+    }
+
+    /// Ends a backup's session, and returns the mirrors of its checkpoint.
+    pub fn into_mirrors(self) -> BTreeMap<String, Mirror> {
+        let of_member = |MemberSaver { trees, mut mirrored, .. }| {
+            let trees = trees.into_iter().enumerate();
+            trees.filter_map(move |(index, tree)| mirrored.remove(&index).zip(tree.take_mirror()))
+        };
+        std::mem::take(&mut self.state().members).into_iter().flat_map(of_member).collect()
+    }
+}
 
 /// A pipe that breaks once its function returns false.
 struct WhileWanted<F>(io::PipeWriter, F);
@@ -71,22 +125,17 @@ impl Unpacked {
         Hash::of(&Vec::from_iter(ids.flatten()))
     }
 
-    /// The mount points of its volumes, without a shared `/dev/shm`.
-    pub fn volume_paths(&self) -> impl Iterator<Item = String> {
-        self.mount_points().into_iter().filter(|at| !self.is_shared_shm(at))
+    /// The name of each volume's mirror, by its mount point.
+    pub fn mirror_names(&self) -> BTreeMap<String, String> {
+        let named = |at: String| mirror_name(&self.spec.deploy, &at).map(|name| (at, name));
+        self.mount_points().into_iter().filter_map(named).collect()
     }
 
     pub(crate) fn is_shared_shm(&self, at: &str) -> bool {
-        at == SHM && self.spec.deploy.shared_ipc().is_some()
+        is_shared_shm(&self.spec.deploy, at)
     }
 
-    /// Writes the volume at a mount point into a new directory.
-    pub fn export_volume(&self, at: &str, to: PathBuf) -> Result<(), ErrorKind> {
-        fs::create_dir_all(&to).map_err(ErrorKind::io("create", &to))?;
-        self.lay_out_volumes(&[(at.to_owned(), to)])
-    }
-
-    /// Writes the checkpoint without the volumes of [`Self::volume_paths`] into a new store. Equal content comes in the same
+    /// Writes the checkpoint without the mirrored volumes into a new store. Equal content comes in the same
     /// order each time, so that restic finds it again.
     pub fn export_rest(self: &Arc<Self>, to: &Path) -> io::Result<()> {
         let (mut sender, receiving) = local_session(to, || true)?;

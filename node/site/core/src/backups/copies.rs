@@ -1,0 +1,147 @@
+//! The directory from which restic reads a backup. Its volumes and images are kept for the group's next backup, which then
+//! copies and reads only the files that have changed.
+//!
+//! Invariant: a copy is kept only after a backup that has succeeded, and only for as long as its group is at this site.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use godwit_api::error::ApiProblem;
+use godwit_config::storage::layout::BACKUP_COPY;
+use godwit_containers::disk::free_bytes;
+use godwit_layer::Mirror;
+use godwit_os::disk::{DiskUsage, measure_tree, remove_tree};
+use godwit_protocol::ContainerId;
+use tokio::sync::watch;
+
+use super::manifest::{IMAGES, MANIFEST, STATE, VOLUMES};
+use super::{Backups, Scratch, blocking, local};
+use crate::context::SiteContext;
+use crate::keeper::{Next, changes};
+
+/// All kept copies take at most this share of their disk's free space, so that they go long before it is full.
+const FREE_SHARE: u64 = 4;
+
+/// The most names in all kept copies. Each takes about 1 KB of memory.
+const NAMES_MAX: u64 = 200_000;
+
+/// A copy serves a daily schedule.
+const KEPT_FOR: Duration = Duration::from_hours(26);
+
+/// The interval at which these bounds are checked while a copy is kept.
+const CHECK: Duration = Duration::from_secs(2);
+
+/// A backup's files on this site's disk. Dropping it removes them.
+pub struct LocalCopy {
+    /// A thread that writes there holds a clone.
+    pub(super) scratch: Arc<Scratch>,
+    /// The group's leader; none for a volume without a container.
+    leader: Option<ContainerId>,
+    /// By their directories in `volumes/`.
+    pub(super) mirrors: BTreeMap<String, Mirror>,
+    /// The id of the last snapshot of these files, by its store.
+    pub(super) snapshots: BTreeMap<String, String>,
+}
+
+pub(super) struct KeptCopy {
+    copy: LocalCopy,
+    size: DiskUsage,
+    since: Instant,
+}
+
+/// By their groups' leaders.
+pub(super) type KeptCopies = watch::Sender<BTreeMap<ContainerId, KeptCopy>>;
+
+impl LocalCopy {
+    pub fn new(context: &SiteContext, leader: Option<ContainerId>) -> Result<Self, ApiProblem> {
+        let scratch = Arc::new(Scratch::named(context, BACKUP_COPY)?);
+        let copy = Self { scratch, leader, mirrors: BTreeMap::new(), snapshots: BTreeMap::new() };
+        [VOLUMES, IMAGES]
+            .iter()
+            .try_for_each(|part| std::fs::create_dir_all(copy.files().join(part)))
+            .map_err(local)?;
+        Ok(copy)
+    }
+
+    /// The root of the [backup's files](super::manifest).
+    pub fn files(&self) -> PathBuf {
+        self.scratch.0.join("files")
+    }
+
+    /// The checkpoint, which has all but the volumes.
+    pub(super) fn pack(&self) -> PathBuf {
+        self.scratch.0.join("checkpoint")
+    }
+
+    /// Removes the entries of one of the backup's directories that are not wanted any more. Blocks.
+    pub(super) fn retain(&self, part: &str, is_wanted: impl Fn(&str) -> bool) -> std::io::Result<()> {
+        for entry in std::fs::read_dir(self.files().join(part))? {
+            let entry = entry?;
+            if !entry.file_name().to_str().is_some_and(&is_wanted) {
+                remove_tree(entry.path())?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes what each backup writes anew, which has the secrets and the memory. Returns the size of the rest. Blocks.
+    fn strip(&self) -> std::io::Result<DiskUsage> {
+        let trees = [self.pack(), self.files().join(STATE)];
+        trees.iter().filter(|tree| tree.exists()).try_for_each(remove_tree)?;
+        Some(self.files().join(MANIFEST)).filter(|file| file.exists()).map_or(Ok(()), std::fs::remove_file)?;
+        Ok(measure_tree(&self.scratch.0))
+    }
+}
+
+impl Backups {
+    /// Takes the group's kept copy, or makes an empty one.
+    pub(super) fn take_copy(&self, leader: ContainerId) -> Result<LocalCopy, ApiProblem> {
+        let mut kept = None;
+        self.copies.send_modify(|copies| kept = copies.remove(&leader));
+        kept.map_or_else(|| LocalCopy::new(&self.context, Some(leader)), |kept| Ok(kept.copy))
+    }
+
+    /// The bytes of the group's kept copy.
+    pub(super) fn kept_bytes(&self, leader: &ContainerId) -> u64 {
+        self.copies.borrow().get(leader).map_or(0, |kept| kept.size.bytes)
+    }
+
+    /// Keeps a copy for its group's next backup.
+    pub(super) async fn keep_copy(&self, copy: LocalCopy) {
+        let Some(leader) = copy.leader else { return };
+        if let Ok((size, copy)) = blocking(move || Ok((copy.strip().map_err(local)?, copy))).await {
+            self.copies
+                .send_modify(|copies| drop(copies.insert(leader, KeptCopy { copy, size, since: Instant::now() })));
+            self.evict_copies();
+        }
+    }
+
+    pub(super) fn keep_copies_bounded(self: Arc<Self>) {
+        let keeper = self.context.keepers.define("backup-copies", "delete the local copies of backups");
+        keeper.also_during_rebuild().woken_by(changes(&self.copies.subscribe())).spawn(self, |this| {
+            this.evict_copies();
+            Box::pin(async { Ok(Next::poll_if(!this.copies.borrow().is_empty(), CHECK)) })
+        });
+    }
+
+    /// Drops the copies that are of no use or do not fit. The newest ones stay.
+    fn evict_copies(&self) {
+        let state = self.context.ledger.borrow().clone();
+        let mut room = free_bytes(&self.context.config.data_dir).unwrap_or(0) / FREE_SHARE;
+        let mut names = NAMES_MAX;
+        self.copies.send_if_modified(|copies| {
+            let mut newest_first = Vec::from_iter(std::mem::take(copies));
+            newest_first.sort_by_key(|(_, kept)| kept.since.elapsed());
+            for (leader, kept) in newest_first {
+                let is_here = state.container(&leader).is_some_and(|known| known.owner == self.context.me);
+                if is_here && kept.since.elapsed() < KEPT_FOR && kept.size.bytes <= room && kept.size.files <= names {
+                    (room, names) = (room - kept.size.bytes, names - kept.size.files);
+                    copies.insert(leader, kept);
+                }
+            }
+            false
+        });
+    }
+}
