@@ -35,6 +35,9 @@ const ROOM: u64 = 16 << 20;
 /// The longest wait for a credential helper, which may wait for a passphrase that nobody types.
 const LOGIN_WAIT: Duration = Duration::from_secs(30);
 
+/// The most images whose configurations are remembered: a few KB each.
+const CONFIGS_MAX: usize = 256;
+
 /// What the engine says of an image.
 pub(super) struct InspectedImage {
     /// Its name for it.
@@ -132,6 +135,20 @@ impl DockerRuntime {
 
     pub(super) async fn expect_image(&self, image: ImageId) -> Result<InspectedImage, ErrorKind> {
         self.find_image(image).await?.ok_or_else(|| ErrorKind::ImageAbsent(image.to_string()))
+    }
+
+    /// An image's configuration. Its id is the digest of that, so Docker is asked once.
+    pub(super) async fn image_config(&self, image: ImageId) -> Result<ImageConfig, ErrorKind> {
+        if let Some(known) = self.image_configs.lock().get(&image) {
+            return Ok(known.clone());
+        }
+        let config = self.expect_image(image).await?.config;
+        let mut known = self.image_configs.lock();
+        if known.len() >= CONFIGS_MAX {
+            known.clear();
+        }
+        known.insert(image, config.clone());
+        Ok(config)
     }
 
     async fn find_image(&self, image: ImageId) -> Result<Option<InspectedImage>, ErrorKind> {

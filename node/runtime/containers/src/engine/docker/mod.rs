@@ -101,6 +101,7 @@ pub struct DockerRuntime {
     shelter: Arc<Shelter>,
     repairs: Arc<pruned::Repairs>,
     copies: Arc<image_copies::ImageCopies>,
+    image_configs: Arc<Mutex<HashMap<ImageId, bollard::models::ImageConfig>>>,
 }
 
 impl DockerRuntime {
@@ -123,9 +124,21 @@ impl DockerRuntime {
         let root: PathBuf = info.docker_root_dir.unwrap_or_else(|| "/var/lib/docker".into()).into();
         let (listing, shelter) =
             (Arc::new(Listing::new(socket.clone())), Shelter::open(&root, &store_root, config.mesh).into());
-        let (cgroups, runtime_seen, repairs, copies) = Default::default();
-        let runtime =
-            Self { docker, config, root, store, store_root, cgroups, listing, runtime_seen, shelter, repairs, copies };
+        let (cgroups, runtime_seen, repairs, copies, image_configs) = Default::default();
+        let runtime = Self {
+            docker,
+            config,
+            root,
+            store,
+            store_root,
+            cgroups,
+            listing,
+            runtime_seen,
+            shelter,
+            repairs,
+            copies,
+            image_configs,
+        };
         if let Some(unfit) = unfit
             && runtime.list(None, false).await?.is_empty()
         {
@@ -271,7 +284,7 @@ impl Engine for DockerRuntime {
     }
 
     async fn image_health(&self, image: ImageId) -> Result<Option<HealthCheck>, ErrorKind> {
-        let declared = self.expect_image(image).await?.config.healthcheck;
+        let declared = self.image_config(image).await?.healthcheck;
         Ok(serde_json::to_value(declared).ok().and_then(|declared| HealthCheck::of_image(&declared)))
     }
 
@@ -284,7 +297,7 @@ impl Engine for DockerRuntime {
     }
 
     async fn image_ports(&self, image: ImageId) -> Result<Vec<String>, ErrorKind> {
-        Ok(self.expect_image(image).await?.config.exposed_ports.unwrap_or_default())
+        Ok(self.image_config(image).await?.exposed_ports.unwrap_or_default())
     }
 
     async fn has_image(&self, image: ImageId) -> Result<bool, ErrorKind> {

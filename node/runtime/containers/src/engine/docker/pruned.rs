@@ -62,12 +62,15 @@ impl DockerRuntime {
         only: Option<ContainerId>,
         is_aside: bool,
     ) -> Result<Vec<(ContainerId, String)>, ErrorKind> {
+        let wants_one = only.is_some() && !is_aside;
+        if let Some(settled) = only.filter(|_| wants_one).and_then(|container| self.settled_record(container)) {
+            return Ok(vec![(settled.container, settled.id)]);
+        }
         let is_asked = |record: &Record| {
             !record.is_removed && record.is_aside == is_aside && only.is_none_or(|only| only == record.container)
         };
         // Before Docker's list, which lacks a container that is created meanwhile.
         let recorded = self.shelter.select(is_asked);
-        let wants_one = only.is_some() && !is_aside;
         let options = ListContainersOptionsBuilder::new().all(true).filters(&self.filters(only)).build();
         let listed = self.docker.list_containers(Some(options)).await?;
         let keys: BTreeSet<&String> = listed.iter().filter_map(key_of).collect();
@@ -82,6 +85,13 @@ impl DockerRuntime {
             all.extend(self.shelter.get(&key).filter(is_asked).map(|record| (record.container, record.id)));
         }
         Ok(all)
+    }
+
+    /// A container's record, if that is certain to name Docker's container. It spares a list, for which Docker looks at all of them.
+    fn settled_record(&self, container: ContainerId) -> Option<Record> {
+        let [record] = self.shelter.select(|record| record.container == container).try_into().ok()?;
+        let is_plain = record.is_checked && !record.is_removed && !record.is_aside;
+        (is_plain && !self.is_in_update(container) && self.shelter.is_in_docker(&record.id)).then_some(record)
     }
 
     /// Creates a container again if Docker has removed it, and waits for as long as an image may take to load.

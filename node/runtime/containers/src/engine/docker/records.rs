@@ -78,8 +78,11 @@ impl DockerRuntime {
         }
         let is_retried = self.repairs.unsheltered.lock().get(&seen.key).is_some_and(|at| at.elapsed() > RETRY);
         // The journal of an open update has the paths of the volumes, so they must not change.
-        (is_retried || record.is_none_or(|record| !record.is_checked))
-            && !self.config.state.join(UPDATES).join(container.to_string()).exists()
+        (is_retried || record.is_none_or(|record| !record.is_checked)) && !self.is_in_update(container)
+    }
+
+    pub(super) fn is_in_update(&self, container: ContainerId) -> bool {
+        self.config.state.join(UPDATES).join(container.to_string()).exists()
     }
 
     /// As [`Self::take_in`]. A failure shows in `godwit health`, and a later inspection tries again.
