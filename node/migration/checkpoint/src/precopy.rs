@@ -56,7 +56,7 @@ use crate::pages::WireError;
 pub use arena::Arena;
 pub use outcome::{Final, Valid};
 pub use receiver::{Limits, Receiver};
-pub use sender::{Options, Progress, Sender, Tail};
+pub use sender::{Options, Progress, Sender, SharedComparison, Tail};
 pub use shared_memory::Sent;
 pub use warm::WarmPages;
 

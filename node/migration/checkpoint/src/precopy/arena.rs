@@ -7,6 +7,8 @@ use std::collections::{BTreeMap, HashSet};
 use std::io;
 use std::ops::Range;
 
+use rustix::mm::{Advice, madvise};
+
 use super::dedup::{PageId, WARM_MAX, WARM_PID, warm_page};
 use super::outcome::Valid;
 use crate::dirty::ranges::{intersect, push, subtract, union};
@@ -220,7 +222,7 @@ impl Arena {
         }
         let piece = &mut self.pieces[number];
         if piece.used == 0 {
-            piece.content = vec![0; PIECE * page_bytes()];
+            piece.content = allocate_piece();
         }
         piece.used += 1;
         Some(slot)
@@ -283,6 +285,17 @@ impl Store for Arena {
         // Free on another thread, since tasks may be waiting for the caller to fill pages. A failed spawn frees the memory here.
         let _ = std::thread::Builder::new().name("precopy-free".into()).spawn(move || drop(idle));
     }
+}
+
+/// Allocates a piece in huge pages where the kernel has them. A fault for each small page takes longer than receiving that page.
+#[allow(unsafe_code)] // `madvise` has no safe wrapper for memory of the allocator
+fn allocate_piece() -> Vec<u8> {
+    let mut piece = vec![0_u8; PIECE * page_bytes()];
+    let unaligned = piece.as_ptr().align_offset(page_bytes());
+    let pages = &mut piece[unaligned..][..(PIECE - 1) * page_bytes()];
+    // SAFETY: the range lies within `piece`, and this advice changes no content.
+    let _ = unsafe { madvise(pages.as_mut_ptr().cast(), pages.len(), Advice::LinuxHugepage) };
+    piece
 }
 
 /// The table block of a page's address, and the page's index in that block.

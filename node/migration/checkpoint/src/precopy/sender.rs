@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
 
-use self::state::{READ_PAGES, Shared, Stage, State};
+use self::state::{Comparison, READ_PAGES, Shared, Stage, State};
 use self::worker::Worker;
 use super::Error;
 use super::copies::{Copies, Queue};
@@ -35,7 +35,7 @@ pub struct Options {
     /// The most bytes of memory to send after the rounds have ended; one pass over shared memory may exceed it.
     pub extra_bytes: u64,
     /// Whether to also copy processes that only [`dirty::Method::Hashes`] can track. Each scan reads all their memory,
-    /// including the scan in [`Sender::finish`] while they are frozen.
+    /// including the scan in [`Sender::finish`] while they are frozen. It also allows a [`SharedComparison`].
     pub compares: bool,
 }
 
@@ -89,13 +89,29 @@ impl Progress {
 
 /// Pre-copies the memory of a running process tree. Dropping it stops at once, closes the connection and leaves the
 /// processes unchanged.
-pub struct Sender(Running);
+pub struct Sender {
+    running: Running,
+    compares: bool,
+}
 
 /// Keeps the connection open for the frames still in flight after [`Sender::finish`]. Dropping it closes the
 /// connection, and those frames are lost.
 pub struct Tail {
     running: Running,
     sent: Arc<Sent>,
+}
+
+/// Compares the shared memory of frozen tasks with what was sent, and sends the changes, while CRIU dumps those tasks.
+#[derive(Clone)]
+pub struct SharedComparison(Arc<Shared>);
+
+impl SharedComparison {
+    /// Begins anew, in the sender's thread. [`Sender::finish`] ends it, and lists the compared pages as valid. So the tasks must be
+    /// frozen, and if they run again before that, this must be called at their next freeze too.
+    pub fn begin(&self) {
+        self.0.state.lock().comparison = Comparison::Asked;
+        self.0.changed.notify_all();
+    }
 }
 
 impl Sender {
@@ -119,14 +135,15 @@ impl Sender {
     }
 
     fn start_with(root: i32, connection: Connection, options: Options, encoder: Encoder) -> Result<Self, Error> {
-        let tree = Tree::new(root, options.patience);
+        let (tree, compares) = (Tree::new(root, options.patience), options.compares);
         let state = State {
-            tree: Some(if options.compares { tree } else { tree.without_hashes() }),
+            tree: Some(if compares { tree } else { tree.without_hashes() }),
             copies: Copies::default(),
             queue: Queue::new(),
             void: Queue::new(),
             shared_queue: Queue::new(),
             sent: Sent::default(),
+            comparison: Comparison::None,
             encoder,
             stage: Stage::Running,
             greeted: false,
@@ -151,35 +168,42 @@ impl Sender {
             looked: Instant::now(),
         };
         running.spawn("precopy-send", move || work.run())?;
-        Ok(Self(running))
+        Ok(Self { running, compares })
     }
 
     /// The pre-copy's current counters and status.
     #[must_use]
     pub fn progress(&self) -> Progress {
-        self.0.shared.state.lock().progress.clone()
+        self.running.shared.state.lock().progress.clone()
     }
 
     /// Waits until the pre-copy has converged or failed, for at most `limit`.
     pub fn wait(&self, limit: Duration) -> Progress {
         let settled = |state: &State| state.progress.is_converged() || state.progress.failed;
-        self.0.shared.wait(limit, settled).progress.clone()
+        self.running.shared.wait(limit, settled).progress.clone()
     }
 
     /// Has all dirty pages sent in rounds without a pause from now on, also those that are written again and again.
     pub fn urge(&self) {
-        self.0.shared.state.lock().is_urged = true;
-        self.0.shared.changed.notify_all();
+        self.running.shared.state.lock().is_urged = true;
+        self.running.shared.changed.notify_all();
     }
 
     /// Stops scanning and sending, and waits for a scan in progress. Call this right before the freeze: a thread can
     /// have only one tracer, so CRIU could not seize one that the dirty tracker holds.
     pub fn pause(&self) {
-        let mut state = self.0.shared.state.lock();
+        let mut state = self.running.shared.state.lock();
         if state.stage == Stage::Running {
             state.stage = Stage::Paused;
-            self.0.shared.changed.notify_all();
+            self.running.shared.changed.notify_all();
         }
+    }
+
+    /// The comparison for a [paused](Self::pause) sender; none if it has sent no shared memory, or does not [compare](Options::compares).
+    #[must_use]
+    pub fn shared_comparison(&self) -> Option<SharedComparison> {
+        (self.compares && !self.running.shared.state.lock().sent.is_empty())
+            .then(|| SharedComparison(Arc::clone(&self.running.shared)))
     }
 
     /// Scans a last time, and lists the sent pages that are still valid. All threads of the tree must be stopped. Does
@@ -190,11 +214,11 @@ impl Sender {
     pub fn finish(self) -> Result<(Final, Tail), Error> {
         self.pause();
         let (told, sent) = {
-            let mut state = self.0.shared.state.lock();
+            let mut state = self.running.shared.state.lock();
             (state.finish(), Arc::new(std::mem::take(&mut state.sent)))
         };
-        self.0.shared.changed.notify_all();
-        Ok((told?, Tail { running: self.0, sent }))
+        self.running.shared.changed.notify_all();
+        Ok((told?, Tail { running: self.running, sent }))
     }
 }
 

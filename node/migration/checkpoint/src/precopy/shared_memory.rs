@@ -1,8 +1,8 @@
 //! Pre-copies shared anonymous memory.
 //!
-//! Writes to it cannot be tracked: a process may start, write and exit between two rounds. So no sent page counts as
-//! valid at the freeze. The source keeps each page's hash; when the target requests a page that it already holds, the
-//! page server compares hashes, by which time the container runs at the target.
+//! Writes to it cannot be tracked: a process may start, write and exit between two rounds. So the source keeps each sent
+//! page's hash, and a page counts as valid only if it is [compared](super::SharedComparison) with that while the tasks are frozen.
+//! The page server compares the others when the target requests them.
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -32,11 +32,15 @@ impl Sent {
         self.0.get(&(pid, address)) == Some(content)
     }
 
-    /// Records a page's hash. Returns whether to send the page: false if the target has this content or the table is full.
-    pub(super) fn put(&mut self, place: PageId, content: &[u8]) -> bool {
+    /// Records a page's hash. Returns whether the target lacks this content; none if the table is full, and the page is not sent.
+    pub(super) fn put(&mut self, place: PageId, content: &[u8]) -> Option<bool> {
         let hash = blake3::hash(content);
         let room = self.0.len() < PAGES_MAX || self.0.contains_key(&place);
-        room && self.0.insert(place, hash) != Some(hash)
+        room.then(|| self.0.insert(place, hash) != Some(hash))
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
     }
 
     /// Forgets the hashes of pages that the target has replaced with other content.
@@ -71,11 +75,11 @@ mod tests {
     #[test]
     fn a_page_is_sent_again_when_it_has_changed() {
         let (mut sent, [a, b]) = (Sent::default(), [vec![1; page_bytes()], vec![2; page_bytes()]]);
-        assert!(sent.put((7, 0x1000), &a) && !sent.put((7, 0x1000), &a));
+        assert_eq!([(); 2].map(|()| sent.put((7, 0x1000), &a)), [Some(true), Some(false)]);
         assert!(sent.is(7, 0x1000, &blake3::hash(&a)) && !sent.is(7, 0x2000, &blake3::hash(&a)));
-        assert!(sent.put((7, 0x1000), &b));
+        assert_eq!(sent.put((7, 0x1000), &b), Some(true));
         assert!(!sent.is(7, 0x1000, &blake3::hash(&a)));
         sent.forget(7, &(0x1000..0x3000));
-        assert!(!sent.is(7, 0x1000, &blake3::hash(&b)) && sent.put((7, 0x1000), &b));
+        assert!(!sent.is(7, 0x1000, &blake3::hash(&b)) && sent.put((7, 0x1000), &b) == Some(true));
     }
 }

@@ -253,6 +253,32 @@ fn shared_memory_stays_up_to_date_while_the_freeze_is_awaited() {
 }
 
 #[test]
+fn shared_memory_is_valid_once_it_is_compared_in_the_last_freeze() {
+    let mut process = Process::start("commons");
+    let (address, other, home) = (process.number(), process.number(), process.pid());
+    let (source, target) = connections();
+    let receiver = Receiver::start(target, LIMITS).unwrap();
+    let sender = Sender::start(home, source, Options { compares: true, ..options() }).unwrap();
+    assert!(sender.wait(LONG).is_converged());
+    sender.pause();
+    process.stop();
+    let (comparison, memory) = (sender.shared_comparison().unwrap(), format!("/proc/{home}/mem"));
+    // As if the first dump had failed, and the tasks had run again.
+    for number in [8, 9] {
+        File::options().write(true).open(&memory).unwrap().write_all_at(&[number], address).unwrap();
+        let before = sender.progress().copied;
+        comparison.begin();
+        while sender.progress().copied == before {
+            std::thread::sleep(Duration::from_millis(1));
+        }
+    }
+    let (told, tail) = sender.finish().unwrap();
+    assert!(tail.wait(LONG).unwrap());
+    compare(&told, &receiver.finish(&told, &[]).unwrap(), &process);
+    assert!([address, other].iter().all(|page| told.valid()[&home].iter().any(|range| range.contains(page))));
+}
+
+#[test]
 fn a_shared_page_is_not_called_the_same_when_another_was_sent_after_it() {
     let mut process = Process::start("commons");
     let [kept, replaced] = [process.number(), process.number()];

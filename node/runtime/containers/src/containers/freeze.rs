@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 use godwit_checkpoint::criu::{Dump, Tree, packed, socket_bundle};
@@ -67,7 +68,8 @@ impl Containers {
     async fn freeze_stateful(&self, found: Container, spec: &Spec, dir: PathBuf) -> Result<Frozen, ErrorKind> {
         let container = spec.deploy.container;
         let (terms, mounts) = (self.terms_of(container), self.synced_tmpfs(container, &found).await?);
-        let freeze = Freeze { containers: self, found, deploy: &spec.deploy, terms, mounts, dir };
+        let freeze =
+            Freeze { containers: self, found, deploy: &spec.deploy, terms, mounts, dir, shared: OnceLock::new() };
 
         // The container runs. After an error here the handoff is aborted, and the thaw cleans up.
         let _hooks = self.before_move(&spec.deploy, terms.has_gpu_state).await?;
@@ -102,6 +104,8 @@ pub(super) struct Freeze<'a> {
     pub mounts: Vec<SyncedTmpfs>,
     /// The checkpoint directory.
     pub dir: PathBuf,
+    /// Set once the pre-copy is paused, if the target needs all shared memory before it resumes.
+    pub shared: OnceLock<precopy::SharedComparison>,
 }
 
 /// The trees and the log, from the point up to which the target has them.
@@ -214,14 +218,16 @@ impl Freeze<'_> {
     /// Pauses the pre-copy, if one is running.
     pub(super) async fn pause_precopy(&self) -> Result<Option<precopy::Sender>, ErrorKind> {
         let precopy = self.containers.precopies().remove(&self.deploy.container);
-        on_thread(move || match precopy {
+        let paused = on_thread(move || match precopy {
             Some(Precopy::Running(sender)) => {
                 sender.pause();
                 Ok(Some(sender))
             }
             _ => Ok(None),
         })
-        .await
+        .await?;
+        drop(paused.as_ref().and_then(precopy::Sender::shared_comparison).map(|shared| self.shared.set(shared)));
+        Ok(paused)
     }
 
     /// Holds new SYNs, and waits until the connections that are being set up are accepted.
@@ -258,9 +264,13 @@ impl Freeze<'_> {
 
     /// Dumps the container, and adds the connections that CRIU does not see.
     async fn dump(&self, job: DumpJob, started: Instant) -> Result<Captured, ErrorKind> {
-        let terms = self.terms;
-        let (captured, survey) = on_thread(move || job.run(started, terms)).await?;
+        let (captured, survey) = self.run(job, started).await?;
         self.add_connections(captured, survey).await
+    }
+
+    pub(super) async fn run(&self, job: DumpJob, started: Instant) -> Result<(Captured, ConnectionSurvey), ErrorKind> {
+        let (terms, shared) = (self.terms, self.shared.get().cloned());
+        on_thread(move || job.run(started, terms, shared)).await
     }
 
     pub(super) async fn add_connections(
@@ -348,7 +358,12 @@ impl DumpJob {
     }
 
     /// Dumps the container, and takes the state that CRIU loses. Blocks.
-    pub(super) fn run(self, started: Instant, terms: Terms) -> Result<(Captured, ConnectionSurvey), ErrorKind> {
+    fn run(
+        self,
+        started: Instant,
+        terms: Terms,
+        shared: Option<precopy::SharedComparison>,
+    ) -> Result<(Captured, ConnectionSurvey), ErrorKind> {
         let Self {
             mut prepared,
             init,
@@ -373,6 +388,10 @@ impl DumpJob {
             // CRIU's parasite runs within the container's quota. Before the freeze, a container would catch up on its writes.
             throttle::lift(&work_dir)?;
             preflight::refuse_losses(inotify.losses(), terms)?;
+        }
+        if let Some(shared) = shared {
+            prepared.freeze()?;
+            shared.begin();
         }
         prepared.capture()?;
         let surveying = std::thread::spawn(move || {

@@ -1,20 +1,21 @@
 //! Fills shared anonymous memory: a page filled through one task appears in all, and its waiters in every task are
 //! woken.
 //!
-//! Pre-copied shared pages may be stale, so the source is asked to confirm them first, while CRIU still restores.
-//! Confirmations cost almost no bandwidth, and most pages are in place when the tasks resume.
+//! A pre-copied shared page may be stale unless the source has compared it during the dump. The source is asked to confirm those
+//! first, while CRIU still restores. Confirmations cost almost no bandwidth.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::time::Instant;
 
 use super::super::fill::{AGAIN, FillOutcome, FillTarget, NO_MEMORY, ServedSpace, UNWATCHED};
-use super::super::image::LazyRun;
 use super::super::space::{Fault, Run, Space};
 use super::super::store::Store;
 use super::super::uffd::Filled;
 use super::super::wire::Request;
 use super::super::{bytes, page_size};
 use super::SharedMemory;
+use crate::dirty::ranges;
 use crate::pages::error::ServiceError;
 use crate::pages::push_window::PUSH;
 use crate::pages::state::Origin;
@@ -42,13 +43,18 @@ struct Waiter {
 
 impl SharedSpace {
     pub fn new(mapped: SharedMemory, store: &dyn Store) -> Self {
-        let space = Space::new(&mapped.runs, &[]);
-        let pieces = |run: &LazyRun| {
-            let (start, pages) = (run.address, run.pages);
+        let valid = store.ranges(mapped.home);
+        let space = Space::new(&mapped.runs, &valid);
+        let all = Vec::from_iter(mapped.runs.iter().map(|run| run.address..run.address + run.pages * page_size()));
+        let pieces = |run: Range<u64>| {
+            let (start, pages) = (run.start, (run.end - run.start) / page_size());
             (0..pages.div_ceil(PUSH))
                 .map(move |piece| (start + piece * PUSH * page_size(), PUSH.min(pages - piece * PUSH)))
         };
-        let came = mapped.runs.iter().flat_map(pieces).filter(|(image, pages)| store.had(mapped.home, *image, *pages));
+        let came = ranges::subtract(&all, &valid)
+            .into_iter()
+            .flat_map(pieces)
+            .filter(|(image, pages)| store.had(mapped.home, *image, *pages));
         let unsure = came.map(|(image, pages)| Run { current: image, image, pages }).collect();
         Self { mapped, space, waiting: BTreeMap::new(), unsure }
     }

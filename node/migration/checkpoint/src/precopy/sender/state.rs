@@ -7,13 +7,13 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use super::Progress;
 use crate::criu::inner_pid;
-use crate::dirty::ranges::{bytes as bytes_of, push};
-use crate::dirty::{self, Phase, Tree, TreeRound};
+use crate::dirty::ranges::{bytes as bytes_of, push, union};
+use crate::dirty::{self, Phase, Tracker, Tree, TreeRound};
 use crate::pages::{Close, WireError, bytes, page_bytes, page_size};
 use crate::precopy::Error;
 use crate::precopy::copies::{Copies, Queue};
-use crate::precopy::outcome::Final;
-use crate::precopy::shared_memory::Sent;
+use crate::precopy::outcome::{Final, Valid};
+use crate::precopy::shared_memory::{self, Sent};
 use crate::precopy::wire::{Encoder, received, target_greeted};
 
 /// The most pages read for one frame. Zero and duplicate pages take hardly any space, so the frame's size is no limit for them.
@@ -35,6 +35,15 @@ pub(super) enum Stage {
     Ended,
 }
 
+/// The comparison of the frozen tasks' shared memory.
+pub(super) enum Comparison {
+    None,
+    /// The worker is to begin it.
+    Asked,
+    /// It has begun, and the target has or will get the present content of these pages.
+    Confirmed(Valid),
+}
+
 pub(super) struct Shared {
     pub state: Mutex<State>,
     pub changed: Condvar,
@@ -50,6 +59,7 @@ pub(super) struct State {
     /// The ranges of shared memory that remain to be compared and sent.
     pub shared_queue: Queue,
     pub sent: Sent,
+    pub comparison: Comparison,
     pub encoder: Encoder,
     pub stage: Stage,
     pub greeted: bool,
@@ -71,8 +81,12 @@ impl Shared {
 
     /// Waits until the state satisfies `holds`, or the pre-copy has left `Running` or failed.
     pub fn wait_running(&self, holds: impl Fn(&State) -> bool) -> MutexGuard<'_, State> {
+        self.wait_until(|state| !state.runs() || holds(state))
+    }
+
+    pub fn wait_until(&self, holds: impl Fn(&State) -> bool) -> MutexGuard<'_, State> {
         let mut state = self.state.lock();
-        self.changed.wait_while(&mut state, |state| state.runs() && !holds(state));
+        self.changed.wait_while(&mut state, |state| !holds(state));
         state
     }
 
@@ -123,6 +137,15 @@ impl State {
         self.stage == Stage::Running && !self.progress.failed
     }
 
+    pub fn compares(&self) -> bool {
+        self.stage == Stage::Paused && !self.progress.failed && matches!(self.comparison, Comparison::Confirmed(_))
+    }
+
+    /// Queues all shared memory to be compared and sent.
+    pub fn queue_shared(&mut self) {
+        self.shared_queue = shared_memory::look(self.tree.iter().flat_map(Tree::trackers).map(Tracker::pid));
+    }
+
     pub fn has_arrived(&self) -> bool {
         self.stage >= Stage::Finished && self.progress.received == self.progress.wire_bytes
     }
@@ -171,7 +194,13 @@ impl State {
             return Err(self.failure.take().unwrap_or(Error::Ended));
         }
         let round = self.look(Phase::Stopped)?;
-        let valid = std::mem::take(&mut self.copies).valid(&round);
+        let mut valid = std::mem::take(&mut self.copies).valid(&round);
+        if let Comparison::Confirmed(shared) = std::mem::replace(&mut self.comparison, Comparison::None) {
+            for (image, confirmed) in shared {
+                let ranges = valid.entry(image).or_default();
+                *ranges = union(ranges, &confirmed);
+            }
+        }
         self.encoder.end();
         let mut frame = Vec::new();
         self.encoder.finish(&mut frame, false).map_err(WireError::Lost)?;
@@ -215,9 +244,13 @@ impl State {
         let read = dirty::read_pages(pid, wanted, buffer).unwrap_or_default();
         let addresses = read.into_iter().flat_map(|range| range.step_by(page_bytes()));
         for (address, content) in addresses.zip(buffer.chunks_exact(page_bytes())) {
-            if self.sent.put((image, address), content) {
+            let Some(is_new) = self.sent.put((image, address), content) else { continue };
+            if is_new {
                 self.encoder.pages(image, address, content);
                 self.progress.copied += page_size();
+            }
+            if let Comparison::Confirmed(confirmed) = &mut self.comparison {
+                push(confirmed.entry(image).or_default(), address..address + page_size());
             }
         }
     }

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::Options;
-use super::state::{Shared, Stage, State};
-use crate::dirty::{Phase, Rounds, Sample, Tracker, Tree, Verdict};
+use super::state::{Comparison, Shared, Stage, State};
+use crate::dirty::{Phase, Rounds, Sample, Verdict};
 use crate::pages::{WireError, page_size};
 use crate::precopy::wire::greet;
-use crate::precopy::{Error, shared_memory};
+use crate::precopy::{Error, Valid};
 
 /// The most unacknowledged bytes, including those in socket buffers: 7 ms at 10 Gbit/s.
 const WINDOW: u64 = 8 << 20;
@@ -96,7 +96,7 @@ impl Worker {
                     drop(state);
                     self.shared.changed.notify_all();
                     // No pages are queued, so send the settled marker in a frame of its own.
-                    return self.send_frame().map(drop);
+                    return self.send_frame(State::runs).map(drop);
                 }
             }
         }
@@ -166,11 +166,8 @@ impl Worker {
 
     /// Sends the shared pages whose current content the target lacks.
     fn send_shared(&mut self) -> Result<(), Error> {
-        let mut state = self.shared.state.lock();
-        let tasks: Vec<i32> = state.tree.iter().flat_map(Tree::trackers).map(Tracker::pid).collect();
-        state.shared_queue = shared_memory::look(tasks.into_iter());
-        drop(state);
-        while self.send_frame()? {}
+        self.shared.state.lock().queue_shared();
+        while self.send_frame(State::runs)? {}
         Ok(())
     }
 
@@ -181,7 +178,7 @@ impl Worker {
         state.queue = state.copies.take(all, most);
         let copied = state.carried();
         drop(state);
-        while self.send_frame()? {}
+        while self.send_frame(State::runs)? {}
         let mut state = self.shared.wait_running(|state| state.progress.received == state.progress.wire_bytes);
         let state = &mut *state;
         state.copies.put_back(&mut state.queue);
@@ -194,16 +191,16 @@ impl Worker {
         Ok(())
     }
 
-    /// Sends one frame, if there is anything to send.
-    fn send_frame(&mut self) -> Result<bool, Error> {
+    /// Sends one frame, if there is anything to send, and the state is one that `is_due` accepts.
+    fn send_frame(&mut self, is_due: fn(&State) -> bool) -> Result<bool, Error> {
         let begun = Instant::now();
         let room = |state: &State| {
             let window = if state.progress.is_converged() { SETTLED_WINDOW } else { WINDOW };
             state.progress.received + window >= state.progress.wire_bytes
         };
-        let mut state = self.shared.wait_running(room);
+        let mut state = self.shared.wait_until(|state| !is_due(state) || room(state));
         let waited = begun.elapsed();
-        if !state.runs() {
+        if !is_due(&state) {
             return Ok(false);
         }
         state.fill(&mut self.buffer);
@@ -220,13 +217,21 @@ impl Worker {
         Ok(true)
     }
 
-    /// Waits for `Sender::finish`, and sends the last frame.
+    /// Compares shared memory whenever that is asked for, until `Sender::finish`. Then sends the last frame.
     fn end(&mut self) -> Result<(), Error> {
         let over = |state: &State| state.stage >= Stage::Finished || state.progress.failed;
-        let mut state = self.shared.state.lock();
-        self.shared.changed.wait_while(&mut state, |state| !over(state));
-        let Some(last) = state.last.take() else { return Ok(()) };
-        drop(state);
+        let last = loop {
+            let mut state =
+                self.shared.wait_until(|state| over(state) || matches!(state.comparison, Comparison::Asked));
+            if over(&state) {
+                break state.last.take();
+            }
+            state.comparison = Comparison::Confirmed(Valid::new());
+            state.queue_shared();
+            drop(state);
+            while self.send_frame(State::compares)? {}
+        };
+        let Some(last) = last else { return Ok(()) };
         self.write.write_all(&last).and_then(|()| self.write.flush()).map_err(WireError::Lost)?;
         Ok(())
     }

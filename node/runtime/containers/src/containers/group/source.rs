@@ -121,7 +121,15 @@ impl Containers {
                 Obstacle::of_container("or its site was started during the handoff", "migrate it again").into(),
             ));
         }
-        Ok(Freeze { containers: self, found, deploy, terms, mounts, dir: member.paths.dir.clone() })
+        Ok(Freeze {
+            containers: self,
+            found,
+            deploy,
+            terms,
+            mounts,
+            dir: member.paths.dir.clone(),
+            shared: Default::default(),
+        })
     }
 
     async fn freeze_members(&self, members: &[Member<'_>]) -> Result<Vec<Frozen>, ErrorKind> {
@@ -190,7 +198,15 @@ impl Containers {
             self.work_dir(paths.container).make()?;
             preflight::refuse(Vec::from_iter(self.hook_mount(paths.container, found)))?;
             let (found, dir) = (found.clone(), paths.dir.clone());
-            Ok(Freeze { containers: self, found, deploy: &spec.deploy, terms, mounts: Vec::new(), dir })
+            Ok(Freeze {
+                containers: self,
+                found,
+                deploy: &spec.deploy,
+                terms,
+                mounts: Vec::new(),
+                dir,
+                shared: Default::default(),
+            })
         });
         let freezes = freezes.collect::<Result<Vec<_>, ErrorKind>>()?;
         let (_quiet, checked) = self.ready_to_dump(&members, &freezes).await?;
@@ -258,10 +274,11 @@ impl Containers {
         let jobs = all(jobs.into_iter().map(|job| on_thread(move || job.freeze()))).await?;
         self.hold_loopback(&deploys(members), true).await?;
         let frozen_ms = millis(started).0;
-        let dumps = all(members.iter().zip(freezes).zip(jobs).map(|((member, freeze), job)| {
-            let terms = freeze.terms;
-            on_thread(move || job.run(started, terms)).map_err(|cause| member.blame(cause))
-        }));
+        let dumps = all(members
+            .iter()
+            .zip(freezes)
+            .zip(jobs)
+            .map(|((member, freeze), job)| freeze.run(job, started).map_err(|cause| member.blame(cause))));
         let (shared, dumped) = tokio::join!(refuse_shared(members, false), dumps);
         tracing::debug!(frozen_ms, dumped_ms = millis(started).0, "group.dumped");
         let addresses: Vec<_> = members.iter().map(|member| member.spec.deploy.address).collect();
