@@ -2,7 +2,7 @@
 
 mod scenes;
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
@@ -21,6 +21,9 @@ const TIMED: &str = r#"
     timed='began=${EPOCHREALTIME/./}; eval "$0" >/dev/null; echo $((${EPOCHREALTIME/./} - began))'
     BASH_ENV=$BASH_ENV /usr/bin/time -o /run/peak -f %M bash -c "$timed" "$1"
     echo $(cat /run/peak) $(sed -n 's/^VmHWM:\(.*\)kB/\1/p' $daemon/status)"#;
+
+/// A row begins no further run after this long.
+const ENOUGH: Duration = Duration::from_secs(20);
 
 const PREAMBLE_PATH: &str = "/run/everyday.sh";
 
@@ -83,7 +86,7 @@ pub fn run(args: &EverydayArgs) -> Result<()> {
 }
 
 fn set_up(sites: [&Site; 2]) -> Result<()> {
-    sites[0].lab().add(&["rsync", "time"])?;
+    sites[0].lab().add(&["git", "rsync", "time"])?;
     sites[0].put(&std::fs::read(compose()?)?, "/usr/local/sbin/docker-compose")?;
     trust_each_other(sites)?;
     for site in sites {
@@ -129,7 +132,8 @@ impl Stage<'_> {
     /// Runs the two commands in turn, so that a change of the machine's speed meets both.
     fn compare(&self, row: &Row, runs: u16) -> Result<Timing> {
         let (mut seconds, mut memory_kib) = ([Vec::new(), Vec::new()], 0);
-        for _ in 0..runs {
+        let began = Instant::now();
+        for _ in (0..runs).take_while(|_| began.elapsed() < ENOUGH) {
             self.shell(0, row.before)?;
             let [(ours, memory), (theirs, _)] = [self.time(row, row.ours)?, self.time(row, row.theirs)?];
             seconds[0].push(ours.as_secs_f64());

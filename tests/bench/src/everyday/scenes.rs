@@ -6,7 +6,7 @@
 pub struct Scene {
     pub unit: &'static str,
     pub sizes: [u64; 2],
-    /// Whether the links have 1 Gbit/s. These scenes come last, because the limit stays.
+    /// Whether the links have 1 Gbit/s. The limit stays for all later scenes.
     pub is_limited: bool,
     /// Makes the input at the first site.
     pub prepare: &'static str,
@@ -67,18 +67,21 @@ pub const PREAMBLE: &str = r#"
         godwit backup store add vault /var/tmp/ours.restic --same-disk --password-file password || true
         restic init
     }
+    each() { many "$1" | xargs -P 4 -I NAME "${@:2}"; }
     many() { seq -f "$1%g" $n; }"#;
 
 /// Runs once, at the first site.
 pub const SETUP: &str = r"
     chmod 755 /usr/local/sbin/docker-compose
-    programs=$(echo /bin/sh; which cat head rm seq sleep true)
+    programs=$(echo /bin/sh; which cat head rm seq sleep socat true)
     tar -ch --no-recursion /run /etc/passwd /etc/group $programs $(ldd $programs | grep -o '/[^ ]*[.]so[^ ]*' | sort -u) | docker import - shell
     docker save shell | $SSH $other docker load";
 
 /// Follows each scene, at both sites.
 pub const CLEAN: &str = r"
-    godwit --json ps | jq -r '.[].container' | xargs -r godwit rm --force
+    [[ ! -e pids ]] || kill $(cat pids)
+    godwit drain --off
+    godwit --json ps | jq -r '.[].container' | xargs -r -P 4 -n 16 godwit rm --force
     docker ps -aq | xargs -r docker rm --force
     godwit --json volume ls | jq -r '.volumes[].name' | sort -u | xargs -r godwit volume rm
     docker volume prune --all --force
@@ -189,11 +192,64 @@ const PROJECTS: &[Row] = &[
         .after("godwit apply -p ours; docker-compose -p theirs up -d"),
 ];
 
+/// Each update is a block. Git gets a commit for each block.
+const LEDGER: &str = r#"
+    godwit deploy --name ours --stop-signal KILL shell -- sleep infinity
+    for _ in $(seq $((n / 2))); do godwit update ours --pin; godwit update ours --pin=false; done
+    git init -q git
+    godwit export --live | jq -j 'tojson as $it | "commit refs/heads/main\ncommitter a <a> 0 +0000\ndata <<E\n\($it)\nE\n"' |
+        git -C git fast-import --quiet"#;
+
+const RECORDS: &[Row] = &[
+    row("`audit`", "godwit audit --live", "`git fsck`", "git -C git fsck --no-progress --no-dangling 2>&1"),
+    row("`export`", "godwit export --live", "`git log`", "git -C git log main"),
+];
+
+/// The second site's machine plays the vehicle.
+const VEHICLE: &str = r#"
+    id=$($SSH $other godwit-client init --key /var/tmp/car.key | grep -oE '[0-9a-f]{64}')
+    godwit client enroll $id
+    serve=(socat -U -b 65536 TCP-LISTEN:80,fork,reuseaddr OPEN:/data/input/file)
+    godwit deploy --name ours --client $id --pin --stop-signal KILL -v ours:/data shell -- "${serve[@]}"
+    docker run -d --name theirs -p 127.0.0.1:8000:80 -v theirs:/data shell "${serve[@]}"
+    file; fill
+    $SSH $other "cd /var/tmp; exec &>log </dev/null
+        godwit-client run --key car.key --genesis /etc/godwit/genesis.toml --socket car.sock --forward 8001:ours:80 &
+        $SSH -NL 8002:127.0.0.1:8000 \${SSH_CLIENT%% *} &
+        jobs -p >pids
+        for port in 8001 8002; do until socat -u TCP:localhost:\$port - | grep -qa .; do sleep 1; done; done""#;
+
+const DOWNLOADS: &[Row] = &[row(
+    "a download through `godwit-client`",
+    "test $(socat -u -b 65536 TCP:localhost:8001 - | wc -c) = $((n << 20))",
+    "`ssh -L`",
+    "test $(socat -u -b 65536 TCP:localhost:8002 - | wc -c) = $((n << 20))",
+)
+.remote()];
+
+/// Jobs that wait for their day. Running containers of this number would not fit the machine.
+const JOBS: &str = "each ours godwit deploy --name NAME --schedule '0 0 1 1 *' shell -- true
+    each theirs docker create --name NAME shell true";
+
+const DRAINS: &[Row] = &[row(
+    "`drain`",
+    "godwit drain",
+    "`docker run` there, and `docker rm`",
+    r#"each theirs sh -c "$SSH $other docker run -d --name NAME shell sleep infinity && docker rm -f NAME""#,
+)
+.after(
+    "godwit drain --off; $SSH $other 'godwit drain && godwit drain --off'
+    $SSH $other docker rm -f $(many theirs); each theirs docker run -d --name NAME shell sleep infinity",
+)];
+
 const fn scene(sizes: [u64; 2], unit: &'static str, prepare: &'static str, rows: &'static [Row]) -> Scene {
     Scene { unit, sizes, is_limited: false, prepare, rows }
 }
 
-pub static SCENES: [Scene; 10] = [
+pub static SCENES: [Scene; 14] = [
+    // First, while the ledger is short.
+    scene([100, 2_000], "blocks", LEDGER, RECORDS),
+    scene([3, 300], "MB", VEHICLE, DOWNLOADS),
     scene(
         [1_000, 100_000],
         "lines",
@@ -221,6 +277,12 @@ pub static SCENES: [Scene; 10] = [
         PROJECTS,
     ),
     scene(
+        [6, 60],
+        "containers",
+        "each ours godwit deploy --name NAME --stop-signal KILL shell -- sleep infinity",
+        DRAINS,
+    ),
+    scene(
         [64, 1_024],
         "MB",
         MEMORY,
@@ -244,4 +306,11 @@ pub static SCENES: [Scene; 10] = [
     },
     Scene { is_limited: true, ..scene([40, 4_000], "MB", "twins :; file; fill", MOVES) },
     Scene { is_limited: true, ..scene([2_000, 200_000], "files", "twins :; files; fill", MOVES) },
+    // Last, because Docker is slow for a while after removing so many.
+    scene(
+        [200, 2_000],
+        "containers",
+        JOBS,
+        &[row("`ps` of stopped containers", "godwit ps", "`docker ps`", "docker ps -a --filter name=theirs")],
+    ),
 ];

@@ -215,8 +215,22 @@ fn idle(dir: &Path, size: u8) -> Result<()> {
     let wire = 2.0 * (wire_bytes()? - wire) as f64 / f64::from(size);
     let used = before.since(members)?;
     let rate = wire / used.seconds;
-    print_header(&["idle sites", "sent and received, KB/s", "GB a month", "connections"]);
-    println!("| {size} | {:.1} | {:.1} | {:.0} |", rate / 1e3, rate * MONTH_S / 1e9, used.connections);
+    print_header(&[
+        "idle sites",
+        "sent and received, KB/s",
+        "GB a month",
+        "connections",
+        "CPU, % of a core",
+        "memory, MB",
+    ]);
+    println!(
+        "| {size} | {:.1} | {:.1} | {:.0} | {:.2} | {:.0} |",
+        rate / 1e3,
+        rate * MONTH_S / 1e9,
+        used.connections,
+        used.percent_of_a_core(),
+        used.resident_mb
+    );
     mesh.nodes.iter().try_for_each(Node::kill)
 }
 
