@@ -10,6 +10,9 @@ use crate::{Form, LayerError, Limits, SessionError};
 /// The bytes that a mirror leaves free on its disk.
 const RESERVE: u64 = 256 << 20;
 
+/// A larger round is synced before the freeze, whose writes the kernel would otherwise throttle.
+const DIRTY_MAX: u64 = 256 << 20;
+
 /// A copy of a tree, with what is known of both. It holds no descriptor of the original, which can thus be unmounted.
 pub struct Mirror {
     stage: Stage,
@@ -30,11 +33,12 @@ impl Mirror {
         Ok(Self { stage, index: Index::default(), is_unsure: false })
     }
 
-    /// Writes the copy to the disk, so that a failed write shows before the files are read.
+    /// Writes the copy to the disk, so that a failed write shows before the files are read. Frees the files that have left it.
     ///
     /// # Errors
     /// Those of the disk.
     pub fn sync(&mut self) -> Result<(), LayerError> {
+        self.stage.let_go();
         self.stage.sync()
     }
 
@@ -66,8 +70,8 @@ impl Mirror {
         if self.stage.settle(tree)? > 0 && is_stopped {
             return Err(SessionError::Damaged);
         }
-        if !is_stopped {
-            self.stage.let_go();
+        if !is_stopped && copied > DIRTY_MAX {
+            self.sync()?;
         }
         self.is_unsure = false;
         Ok(copied)
@@ -84,6 +88,18 @@ mod tests {
 
     use super::*;
     use crate::{CHUNK, TreeSaver, scan};
+
+    #[test]
+    fn a_removed_file_is_not_held_open() {
+        let [source, copy] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        fs::write(copy.path().join("large"), vec![1; 5 << 20]).unwrap();
+        let (scanner, mut mirror) =
+            (Scanner::open(source.path(), Form::Plain, Limits::default()).unwrap(), Mirror::open(copy.path()).unwrap());
+        let empty = scan(source.path(), Form::Plain, &Limits::default()).unwrap();
+        mirror.follow((&scanner, &empty), Moment::Stopped, || Ok(())).and_then(|_| Ok(mirror.sync()?)).unwrap();
+        let open = fs::read_dir("/proc/self/fd").unwrap().filter_map(|fd| fs::read_link(fd.ok()?.path()).ok());
+        assert!(open.filter(|path| path.starts_with(copy.path())).all(|path| path.exists()));
+    }
 
     #[test]
     fn a_second_session_writes_only_the_changed_chunks() {

@@ -23,7 +23,7 @@ const TIMED: &str = r#"
     echo $(cat /run/peak) $(sed -n 's/^VmHWM:\(.*\)kB/\1/p' $daemon/status)"#;
 
 /// A row begins no further run after this long.
-const ENOUGH: Duration = Duration::from_secs(20);
+const ENOUGH: Duration = Duration::from_secs(12);
 
 const PREAMBLE_PATH: &str = "/run/everyday.sh";
 

@@ -277,7 +277,7 @@ impl Worker {
         }
         // A deferred fill of shared memory holds a copy of its pages, so start no other while one is pending.
         let kept = |later: &DeferredFill| matches!(later.target, FillTarget::Shared(_));
-        if !self.shared_is_watched() || self.state.later.iter().any(kept) {
+        if !self.may_place_shared() || self.state.later.iter().any(kept) {
             return Ok(false);
         }
         let next = self.state.shared.iter_mut().map(|shared| shared.space.next_stored(STORED_AT_ONCE, u64::MAX));

@@ -124,10 +124,17 @@ impl Service {
     }
 
     /// Tells the service that CRIU holds all tasks at `post-restore`, with all memory mapped, so that every page can be
-    /// filled before they run. [`Progress::whole`] reports completion; after that not even a restarted service needs
-    /// the source. Without this call, background fetching starts when the tasks run.
+    /// fetched before they run. Without this call, background fetching starts when the tasks run.
     pub fn tasks_are_held(&self) {
         if !self.shared.held.swap(true, Ordering::Release) {
+            self.bell.ring();
+        }
+    }
+
+    /// Has the held tasks get their stored shared memory too, which otherwise waits until they run. [`Progress::whole`] reports
+    /// completion; after that not even a restarted service needs the source.
+    pub fn place_all(&self) {
+        if !self.shared.awaits_all.swap(true, Ordering::Release) {
             self.bell.ring();
         }
     }

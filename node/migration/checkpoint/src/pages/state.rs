@@ -44,7 +44,7 @@ pub struct Progress {
     pub zombies: u64,
     /// CRIU has handed over all tasks.
     pub restored: bool,
-    /// No page is missing, though CRIU may still hold the tasks: see [`Service::tasks_are_held`](super::Service::tasks_are_held).
+    /// No page is missing, though CRIU may still hold the tasks: see [`Service::place_all`](super::Service::place_all).
     pub whole: bool,
     /// No page is missing, and the tasks run without the service and the guard.
     pub finished: bool,
@@ -91,6 +91,8 @@ pub(super) struct Shared {
     progress: Mutex<Progress>,
     guard_link: Mutex<GuardLink>,
     pub held: AtomicBool,
+    /// The caller waits until the held tasks have all their pages.
+    pub awaits_all: AtomicBool,
     pub released: AtomicBool,
     pub stopped: AtomicBool,
     /// CRIU has handed over a task without a userfaultfd.
@@ -114,6 +116,7 @@ impl Shared {
             progress: Mutex::default(),
             guard_link: Mutex::new(GuardLink { guard: Arc::new(guard), tasks: Vec::new() }),
             held: AtomicBool::default(),
+            awaits_all: AtomicBool::default(),
             released: AtomicBool::default(),
             stopped: AtomicBool::default(),
             needs_all_pages: AtomicBool::default(),

@@ -69,7 +69,7 @@ impl Containers {
         let container = spec.deploy.container;
         let (terms, mounts) = (self.terms_of(container), self.synced_tmpfs(container, &found).await?);
         let freeze =
-            Freeze { containers: self, found, deploy: &spec.deploy, terms, mounts, dir, shared: OnceLock::new() };
+            Freeze { containers: self, found, deploy: &spec.deploy, terms, mounts, dir, shared: Default::default() };
 
         // The container runs. After an error here the handoff is aborted, and the thaw cleans up.
         let _hooks = self.before_move(&spec.deploy, terms.has_gpu_state).await?;
@@ -383,15 +383,12 @@ impl DumpJob {
         backlogs.drain();
         let pid = init.pid;
         let listing = std::thread::spawn(move || outbound::of(range, address.0, outbound::has_ipv6_sockets(pid)));
-        if !inotify.is_empty() || throttle::is_lowered(&work_dir) {
+        if shared.is_some() || !inotify.is_empty() || throttle::is_lowered(&work_dir) {
             prepared.freeze()?;
             // CRIU's parasite runs within the container's quota. Before the freeze, a container would catch up on its writes.
             throttle::lift(&work_dir)?;
             preflight::refuse_losses(inotify.losses(), terms)?;
-        }
-        if let Some(shared) = shared {
-            prepared.freeze()?;
-            shared.begin();
+            shared.iter().for_each(precopy::SharedComparison::begin);
         }
         prepared.capture()?;
         let surveying = std::thread::spawn(move || {

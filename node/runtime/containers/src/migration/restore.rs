@@ -463,6 +463,9 @@ impl PendingRestore {
                 return Err(ErrorKind::Pages("the page service is not running".into(), None));
             };
             running.tasks_are_held();
+            if completion == Completion::InPlace {
+                running.place_all();
+            }
             if running.progress().whole || completion == Completion::Here && running.remote_pages() == Some(0) {
                 return Ok(());
             }

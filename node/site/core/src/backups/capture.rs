@@ -9,13 +9,14 @@ use futures::future::OptionFuture;
 use godwit_api::error::{ApiProblem, Kind};
 use godwit_config::storage::layout::HANDOFFS;
 use godwit_containers::ErrorKind;
-use godwit_containers::containers::{ContainerFiles, DiskOps};
+use godwit_containers::containers::DiskOps;
 use godwit_containers::disk::free_bytes;
 use godwit_containers::migration::saved::export::local_session;
 use godwit_containers::migration::saved::{Saved, Saver};
 use godwit_containers::traits::ProtectionOps;
-use godwit_layer::Mirror;
+use godwit_layer::{LayerError, Mirror, SessionError};
 use godwit_ledger::state::State;
+use godwit_os::disk::measure_tree;
 use godwit_protocol::ContainerId;
 use godwit_protocol::container::Kind as ContainerKind;
 use godwit_protocol::sleep::Phase;
@@ -67,6 +68,18 @@ impl Backups {
 
     pub async fn capture(self: &Arc<Self>, container: ContainerId, with_memory: bool) -> Result<Captured, Stopped> {
         self.check_room(container).await?;
+        let mut captured = self.copy_between_sleeps(container, with_memory).await?;
+        // Outside the group's queue.
+        let sync =
+            move || captured.copy.mirrors.values_mut().try_for_each(Mirror::sync).map(|()| captured).map_err(local);
+        Ok(blocking(sync).await?)
+    }
+
+    async fn copy_between_sleeps(
+        self: &Arc<Self>,
+        container: ContainerId,
+        with_memory: bool,
+    ) -> Result<Captured, Stopped> {
         let mut copy: Option<(u64, Copied)> = None;
         for sleeps in 0..=SLEEPS_MAX {
             let (turn, state) = self.save_unless_asleep(container, with_memory).await?;
@@ -127,10 +140,16 @@ impl Backups {
         let mut files = self.context.runtime.container_files().await.unwrap_or_default();
         files.retain(|its| members.contains(&its.container));
         let measure = move || {
-            Ok(files.iter().flat_map(ContainerFiles::trees).map(|tree| godwit_os::disk::measure_tree(tree).bytes).sum())
+            let (mut volumes, mut packed) = (0, 0);
+            for (its, tree) in files.iter().flat_map(|its| its.trees().map(move |tree| (its, tree))) {
+                *(if its.volumes.contains(tree) { &mut volumes } else { &mut packed }) += measure_tree(tree).bytes;
+            }
+            Ok((volumes, packed))
         };
-        let bytes: u64 = blocking(measure).await?;
-        let lacking = bytes.saturating_sub(members.first().map_or(0, |leader| self.kept_bytes(leader)));
+        let (volumes, packed): (u64, u64) = blocking(measure).await?;
+        // All but the volumes is in the pack, and then in `state/`.
+        let lacking =
+            volumes.saturating_sub(members.first().map_or(0, |leader| self.kept_volume_bytes(leader))) + 2 * packed;
         let (needed, free) = (lacking + SPARE_BYTES, free_bytes(&self.context.config.data_dir).map_err(local)?);
         if free >= needed {
             return Ok(());
@@ -161,6 +180,11 @@ impl Backups {
             }
             saved => saved,
         };
+        if let Err(ErrorKind::Session(SessionError::Layer(full @ LayerError::Full(_)))) =
+            saved.as_ref().map_err(|it| &it.cause)
+        {
+            return Err(local(full).into());
+        }
         let saved = saved.map_err(|error| match engine(error) {
             problem if content == Content::Memory && problem.kind == Kind::Failed => Stopped {
                 setback: Setback::Memory,
@@ -177,7 +201,6 @@ impl Backups {
             received.and(committed).map_err(local)?;
             if saved.is_ok() {
                 copy.retain(VOLUMES, |name| copy.mirrors.contains_key(name)).map_err(local)?;
-                copy.mirrors.values_mut().try_for_each(Mirror::sync).map_err(local)?;
             }
             Ok(saved.map(|saved| (saved, copy)))
         })

@@ -41,13 +41,14 @@ pub struct LocalCopy {
     leader: Option<ContainerId>,
     /// By their directories in `volumes/`.
     pub(super) mirrors: BTreeMap<String, Mirror>,
-    /// The id of the last snapshot of these files, by its store.
-    pub(super) snapshots: BTreeMap<String, String>,
+    /// The short id of the last snapshot of these files, by its store and its paths.
+    pub(super) snapshots: BTreeMap<(String, String), String>,
 }
 
 pub(super) struct KeptCopy {
     copy: LocalCopy,
     size: DiskUsage,
+    volume_bytes: u64,
     since: Instant,
 }
 
@@ -86,12 +87,13 @@ impl LocalCopy {
         Ok(())
     }
 
-    /// Removes what each backup writes anew, which has the secrets and the memory. Returns the size of the rest. Blocks.
-    fn strip(&self) -> std::io::Result<DiskUsage> {
+    /// Removes what each backup writes anew, which has the secrets and the memory. Returns the sizes of the volumes and the images.
+    /// Blocks.
+    fn strip(&self) -> std::io::Result<[DiskUsage; 2]> {
         let trees = [self.pack(), self.files().join(STATE)];
         trees.iter().filter(|tree| tree.exists()).try_for_each(remove_tree)?;
         Some(self.files().join(MANIFEST)).filter(|file| file.exists()).map_or(Ok(()), std::fs::remove_file)?;
-        Ok(measure_tree(&self.scratch.0))
+        Ok([VOLUMES, IMAGES].map(|part| measure_tree(&self.files().join(part))))
     }
 }
 
@@ -103,17 +105,17 @@ impl Backups {
         kept.map_or_else(|| LocalCopy::new(&self.context, Some(leader)), |kept| Ok(kept.copy))
     }
 
-    /// The bytes of the group's kept copy.
-    pub(super) fn kept_bytes(&self, leader: &ContainerId) -> u64 {
-        self.copies.borrow().get(leader).map_or(0, |kept| kept.size.bytes)
+    /// The bytes of the volumes in the group's kept copy.
+    pub(super) fn kept_volume_bytes(&self, leader: &ContainerId) -> u64 {
+        self.copies.borrow().get(leader).map_or(0, |kept| kept.volume_bytes)
     }
 
     /// Keeps a copy for its group's next backup.
     pub(super) async fn keep_copy(&self, copy: LocalCopy) {
         let Some(leader) = copy.leader else { return };
-        if let Ok((size, copy)) = blocking(move || Ok((copy.strip().map_err(local)?, copy))).await {
-            self.copies
-                .send_modify(|copies| drop(copies.insert(leader, KeptCopy { copy, size, since: Instant::now() })));
+        if let Ok(([volumes, images], copy)) = blocking(move || Ok((copy.strip().map_err(local)?, copy))).await {
+            let kept = KeptCopy { copy, size: volumes + images, volume_bytes: volumes.bytes, since: Instant::now() };
+            self.copies.send_modify(|copies| drop(copies.insert(leader, kept)));
             self.evict_copies();
         }
     }

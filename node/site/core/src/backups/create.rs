@@ -221,11 +221,12 @@ impl Backups {
         (backup.store, backup.site_name) = (store.name.clone(), self.context.name_of(&self.context.me));
         let (tags, was_clean) =
             (tags(&backup, &self.mesh_tag(), schedule) + more_tags, std::mem::take(&mut writer.is_clean));
-        let parent = copy.snapshots.get(&store.name).map(String::as_str);
+        let series = (store.name.clone(), paths.join(" "));
+        let parent = copy.snapshots.get(&series).map(String::as_str);
         let Summary { snapshot_id, data_added } =
             upload(&restic, (&files, paths), parent, (&backup.site_name, &tags), progress).await?;
         (backup.backup, writer.is_clean) = (format!("{snapshot_id:.SHORT_ID$}"), was_clean);
-        copy.snapshots.insert(store.name.clone(), snapshot_id);
+        copy.snapshots.insert(series, backup.backup.clone());
         self.keep_copy(copy).await;
         Ok((backup, data_added))
     }
@@ -313,8 +314,8 @@ pub(super) async fn upload(
                 // Frees what this upload and deleted backups have left, without needing room for that.
                 drop(restic.locking(&["prune", "--quiet", "--max-repack-size=0"], SHORT_WAIT).await);
             }
-            if parent.is_some() && failure.cause == Cause::Other {
-                // The parent may have been deleted.
+            if parent.is_some_and(|id| failure.detail.contains(id)) {
+                // The parent has been deleted. For a short id restic finds that out without retries.
                 return Box::pin(upload(restic, (files, paths), None, (site, tags), progress)).await;
             }
             Err(failure.into())

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use super::super::fill::{AGAIN, FillOutcome, FillTarget, NO_MEMORY, ServedSpace, UNWATCHED};
@@ -127,7 +128,15 @@ impl Worker {
     pub(in super::super) fn is_the_same(&mut self, pid: i32, image: u64, pages: u64) -> Result<(), ServiceError> {
         let Some(index) = self.shared_at(pid, image) else { return Ok(()) };
         self.state.shared[index].space.stored(image, pages);
-        if self.shared_is_watched() { self.fill_stored_shared(index, image, pages) } else { Ok(()) }
+        let shared = &self.state.shared[index];
+        let is_due =
+            self.may_place_shared() || shared.waiting.range(image..image + pages * page_size()).next().is_some();
+        if is_due { self.fill_stored_shared(index, image, pages) } else { Ok(()) }
+    }
+
+    /// Whether stored shared pages are filled without a fault. That would lengthen the downtime, so it waits until the tasks run.
+    pub(in super::super) fn may_place_shared(&self) -> bool {
+        self.state.progress.restored || self.shared_is_watched() && self.shared.awaits_all.load(Ordering::Acquire)
     }
 
     /// Fills shared pages from the store, after the source has confirmed them.

@@ -23,7 +23,7 @@ pub fn engine(socket: &Path) -> DockerRuntime {
         firewall: godwit_dataplane::Firewall::new(RANGE),
     };
     let docker = Docker::connect_with_unix(&socket.to_string_lossy(), TRANSFER.as_secs(), API_DEFAULT_VERSION).unwrap();
-    let (root, store_root, cgroups, runtime_seen, shelter, repairs, copies) = Default::default();
+    let (root, store_root, cgroups, runtime_seen, shelter, repairs, copies, image_configs) = Default::default();
     let listing = Listing::new(socket.to_owned()).into();
     DockerRuntime {
         docker,
@@ -37,5 +37,6 @@ pub fn engine(socket: &Path) -> DockerRuntime {
         shelter,
         repairs,
         copies,
+        image_configs,
     }
 }
