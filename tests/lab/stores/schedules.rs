@@ -198,11 +198,19 @@ fn changes(mesh: &Mesh, node: &Node) -> Result<()> {
     let large = kept("large")?;
     // Neither the size nor the time of modification shows this change.
     inside(node, "db", "cd /data; rm gone; echo two >word; touch -d 2020-01-01 word")?;
-    let second = godwit(node, "backup create db")?;
+    godwit(node, "backup create db")?;
     ensure!(kept("large")? == large, "the unchanged file was copied again");
     restores("two")?;
 
-    godwit(node, &format!("backup rm {}", text(&second["backup"]["backup"])))?;
+    // An operator frees disk space by hand.
+    for deleted in ["copy-*/files/volumes/*/word", "copy-*"] {
+        node.site().shell(&format!("rm -r {}/uploads/{deleted}", node.data()))?;
+        godwit(node, "backup create db")?;
+        restores("two")?;
+    }
+
+    let parent = godwit(node, "backup create db")?;
+    godwit(node, &format!("backup rm {}", text(&parent["backup"]["backup"])))?;
     inside(node, "db", "echo six >/data/word")?;
     godwit(node, "backup create --volume data0")?;
     restores("six")?;

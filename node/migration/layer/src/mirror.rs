@@ -87,6 +87,7 @@ mod tests {
     use godwit_pack::Sender;
 
     use super::*;
+    use crate::tree::CELL;
     use crate::{CHUNK, TreeSaver, scan};
 
     #[test]
@@ -107,7 +108,7 @@ mod tests {
         let [source, copy] = ["source", "copy"].map(|name| root.path().join(name));
         fs::create_dir(&source).unwrap();
         let large = File::create(source.join("large")).unwrap();
-        (0..4).for_each(|at| large.write_all_at(&vec![at; CHUNK as usize], u64::from(at) * CHUNK).unwrap());
+        (0..4).for_each(|at| large.write_all_at(&vec![at; CELL], u64::from(at) * CHUNK).unwrap());
         ["same", "gone"].iter().for_each(|name| fs::write(source.join(name), name).unwrap());
         let session = |mirror| {
             let mut sender = Sender::new(Box::new(io::sink()), None).unwrap();

@@ -159,7 +159,7 @@ impl Backups {
 
     async fn save(self: &Arc<Self>, members: &[ContainerId], content: Content) -> Copied {
         let (leader, runtime) = (members[0], &self.context.runtime);
-        let mut copy = self.take_copy(leader)?;
+        let mut copy = self.take_copy(leader).await?;
         let (this, sleep) = (Arc::clone(self), if let Content::Sleeper(nonce) = content { Some(nonce) } else { None });
         let scratch = Arc::clone(&copy.scratch);
         let is_wanted = move || {

@@ -4,6 +4,7 @@
 //! Invariant: a copy is kept only after a backup that has succeeded, and only for as long as its group is at this site.
 
 use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -12,7 +13,7 @@ use godwit_api::error::ApiProblem;
 use godwit_config::storage::layout::BACKUP_COPY;
 use godwit_containers::disk::free_bytes;
 use godwit_layer::Mirror;
-use godwit_os::disk::{DiskUsage, measure_tree, remove_tree};
+use godwit_os::disk::{DiskUsage, each_file, measure_tree, remove_tree};
 use godwit_protocol::ContainerId;
 use tokio::sync::watch;
 
@@ -43,6 +44,8 @@ pub struct LocalCopy {
     pub(super) mirrors: BTreeMap<String, Mirror>,
     /// The short id of the last snapshot of these files, by its store and its paths.
     pub(super) snapshots: BTreeMap<(String, String), String>,
+    /// Taken when a backup has written its last file.
+    stamp: Option<u64>,
 }
 
 pub(super) struct KeptCopy {
@@ -58,7 +61,7 @@ pub(super) type KeptCopies = watch::Sender<BTreeMap<ContainerId, KeptCopy>>;
 impl LocalCopy {
     pub fn new(context: &SiteContext, leader: Option<ContainerId>) -> Result<Self, ApiProblem> {
         let scratch = Arc::new(Scratch::named(context, BACKUP_COPY)?);
-        let copy = Self { scratch, leader, mirrors: BTreeMap::new(), snapshots: BTreeMap::new() };
+        let copy = Self { scratch, leader, mirrors: BTreeMap::new(), snapshots: BTreeMap::new(), stamp: None };
         [VOLUMES, IMAGES]
             .iter()
             .try_for_each(|part| std::fs::create_dir_all(copy.files().join(part)))
@@ -87,9 +90,30 @@ impl LocalCopy {
         Ok(())
     }
 
+    /// Hashes the number of names in the volumes and the images, and each file's name, size and time. Blocks.
+    fn fingerprint(&self) -> std::io::Result<u64> {
+        let mut hasher = DefaultHasher::new();
+        for tree in [VOLUMES, IMAGES].map(|part| self.files().join(part)) {
+            measure_tree(&tree).files.hash(&mut hasher);
+            each_file(&tree, |name, size, modified| (name, size, modified).hash(&mut hasher))?;
+        }
+        Ok(hasher.finish())
+    }
+
+    /// Stamps the files once, so that the next backup notices if someone else has deleted or changed any. Blocks.
+    pub(super) fn seal(&mut self) {
+        self.stamp = self.stamp.or_else(|| self.fingerprint().ok());
+    }
+
+    /// Returns the copy if it is as it was sealed. Blocks.
+    fn unseal(mut self) -> Option<Self> {
+        (self.stamp.take()? == self.fingerprint().ok()?).then_some(self)
+    }
+
     /// Removes what each backup writes anew, which has the secrets and the memory. Returns the sizes of the volumes and the images.
     /// Blocks.
-    fn strip(&self) -> std::io::Result<[DiskUsage; 2]> {
+    fn strip(&mut self) -> std::io::Result<[DiskUsage; 2]> {
+        self.seal();
         let trees = [self.pack(), self.files().join(STATE)];
         trees.iter().filter(|tree| tree.exists()).try_for_each(remove_tree)?;
         Some(self.files().join(MANIFEST)).filter(|file| file.exists()).map_or(Ok(()), std::fs::remove_file)?;
@@ -98,11 +122,12 @@ impl LocalCopy {
 }
 
 impl Backups {
-    /// Takes the group's kept copy, or makes an empty one.
-    pub(super) fn take_copy(&self, leader: ContainerId) -> Result<LocalCopy, ApiProblem> {
+    /// Takes the group's kept copy if it is whole, or makes an empty one.
+    pub(super) async fn take_copy(&self, leader: ContainerId) -> Result<LocalCopy, ApiProblem> {
         let mut kept = None;
         self.copies.send_modify(|copies| kept = copies.remove(&leader));
-        kept.map_or_else(|| LocalCopy::new(&self.context, Some(leader)), |kept| Ok(kept.copy))
+        let whole = blocking(move || Ok(kept.and_then(|kept| kept.copy.unseal()))).await?;
+        whole.map_or_else(|| LocalCopy::new(&self.context, Some(leader)), Ok)
     }
 
     /// The bytes of the volumes in the group's kept copy.
@@ -111,7 +136,7 @@ impl Backups {
     }
 
     /// Keeps a copy for its group's next backup.
-    pub(super) async fn keep_copy(&self, copy: LocalCopy) {
+    pub(super) async fn keep_copy(&self, mut copy: LocalCopy) {
         let Some(leader) = copy.leader else { return };
         if let Ok(([volumes, images], copy)) = blocking(move || Ok((copy.strip().map_err(local)?, copy))).await {
             let kept = KeptCopy { copy, size: volumes + images, volume_bytes: volumes.bytes, since: Instant::now() };

@@ -217,7 +217,11 @@ impl Backups {
     ) -> Result<(BackupView, u64), Stopped> {
         let (restic, files) = (Restic::new(self, store)?, copy.files());
         let measured = Vec::from_iter(paths.iter().map(|path| files.join(path)));
-        backup.size_bytes = blocking(move || Ok(measured.iter().map(|path| measure_tree(path).bytes).sum())).await?;
+        (backup.size_bytes, copy) = blocking(move || {
+            copy.seal();
+            Ok((measured.iter().map(|path| measure_tree(path).bytes).sum(), copy))
+        })
+        .await?;
         (backup.store, backup.site_name) = (store.name.clone(), self.context.name_of(&self.context.me));
         let (tags, was_clean) =
             (tags(&backup, &self.mesh_tag(), schedule) + more_tags, std::mem::take(&mut writer.is_clean));
