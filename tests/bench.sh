@@ -37,8 +37,8 @@
 # dashboard: the time until the first page is usable in Chromium, with 200 sites and 5,000 containers; and an idle site's
 #          memory and CPU with users and the dashboard. Under five minutes. --serve only serves that mesh, to look at
 #
-# everyday: logs, cp, exec, backups, lists, projects and moves, on a small and a large input, each beside the tool that it
-#          replaces, with the worst ratio first. It needs the Docker Compose that tests/run.sh installs
+# everyday: logs, cp, exec, backups, lists, projects, moves, drains, audits and a vehicle's download, on a small and a large
+#          input, each beside the tool that it replaces, with the worst ratio first. It needs the Docker Compose that tests/run.sh installs
 #
 # failover: a container of 256 MB that writes 5 MB/s, with --on-site-loss rewind: the freeze and bytes of its checkpoints, and
 #          the outage and lost state when its site loses power. Under ten minutes

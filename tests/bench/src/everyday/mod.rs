@@ -86,7 +86,7 @@ pub fn run(args: &EverydayArgs) -> Result<()> {
 }
 
 fn set_up(sites: [&Site; 2]) -> Result<()> {
-    sites[0].lab().add(&["git", "rsync", "time"])?;
+    sites[0].lab().add(&["git", "rsync", "socat", "time"])?;
     sites[0].put(&std::fs::read(compose()?)?, "/usr/local/sbin/docker-compose")?;
     trust_each_other(sites)?;
     for site in sites {
