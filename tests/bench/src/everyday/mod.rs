@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
-use godwit_tests::artifacts::{compose, run as run_command};
+use godwit_tests::artifacts::{compose, godwit, run as run_command};
 use godwit_tests::genesis::Settings;
 use godwit_tests::{Mesh, Site, workload};
 use scenes::{CLEAN, PREAMBLE, Row, SCENES, SETUP, Scene};
@@ -88,6 +88,7 @@ pub fn run(args: &EverydayArgs) -> Result<()> {
 fn set_up(sites: [&Site; 2]) -> Result<()> {
     sites[0].lab().add(&["git", "rsync", "socat", "time"])?;
     sites[0].put(&std::fs::read(compose()?)?, "/usr/local/sbin/docker-compose")?;
+    sites[1].put(&std::fs::read(godwit()?.with_file_name("godwit-client"))?, "/usr/bin/godwit-client")?;
     trust_each_other(sites)?;
     for site in sites {
         workload::load_image(site)?;

@@ -73,6 +73,7 @@ pub const PREAMBLE: &str = r#"
 /// Runs once, at the first site.
 pub const SETUP: &str = r"
     chmod 755 /usr/local/sbin/docker-compose
+    $SSH $other chmod 755 /usr/bin/godwit-client
     programs=$(echo /bin/sh; which cat head rm seq sleep socat true)
     tar -ch --no-recursion /run /etc/passwd /etc/group $programs $(ldd $programs | grep -o '/[^ ]*[.]so[^ ]*' | sort -u) | docker import - shell
     docker save shell | $SSH $other docker load";
