@@ -33,7 +33,7 @@ pub struct EverydayArgs {
     /// Measure only the rows whose name has this text; repeatable
     #[arg(long, value_name = "TEXT")]
     only: Vec<String>,
-    /// Take the median of this many runs
+    /// Take the median of at most this many runs
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..))]
     runs: u16,
     /// Give the inputs this percentage of their usual sizes

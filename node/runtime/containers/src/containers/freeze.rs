@@ -226,7 +226,9 @@ impl Freeze<'_> {
             _ => Ok(None),
         })
         .await?;
-        drop(paused.as_ref().and_then(precopy::Sender::shared_comparison).map(|shared| self.shared.set(shared)));
+        if let Some(comparison) = paused.as_ref().and_then(precopy::Sender::shared_comparison) {
+            self.shared.get_or_init(|| comparison);
+        }
         Ok(paused)
     }
 

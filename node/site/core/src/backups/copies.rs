@@ -45,7 +45,16 @@ pub struct LocalCopy {
     /// The short id of the last snapshot of these files, by its store and its paths.
     pub(super) snapshots: BTreeMap<(String, String), String>,
     /// Taken when a backup has written its last file.
-    stamp: Option<u64>,
+    stamp: Option<Stamp>,
+}
+
+/// What a copy's volumes and images held at one time.
+#[derive(Clone, Copy)]
+struct Stamp {
+    /// Of the number of names, and of each file's name, size and time.
+    hash: u64,
+    /// Of the volumes and of the images.
+    sizes: [DiskUsage; 2],
 }
 
 pub(super) struct KeptCopy {
@@ -90,34 +99,36 @@ impl LocalCopy {
         Ok(())
     }
 
-    /// Hashes the number of names in the volumes and the images, and each file's name, size and time. Blocks.
-    fn fingerprint(&self) -> std::io::Result<u64> {
-        let mut hasher = DefaultHasher::new();
-        for tree in [VOLUMES, IMAGES].map(|part| self.files().join(part)) {
-            measure_tree(&tree).files.hash(&mut hasher);
-            each_file(&tree, |name, size, modified| (name, size, modified).hash(&mut hasher))?;
+    /// Walks the volumes and the images. Blocks.
+    fn survey(&self) -> std::io::Result<Stamp> {
+        let trees = [VOLUMES, IMAGES].map(|part| self.files().join(part));
+        let (sizes, mut hasher) = (trees.each_ref().map(|tree| measure_tree(tree)), DefaultHasher::new());
+        for (tree, usage) in trees.iter().zip(sizes) {
+            usage.files.hash(&mut hasher);
+            each_file(tree, |name, size, modified| (name, size, modified).hash(&mut hasher))?;
         }
-        Ok(hasher.finish())
+        Ok(Stamp { hash: hasher.finish(), sizes })
     }
 
     /// Stamps the files once, so that the next backup notices if someone else has deleted or changed any. Blocks.
     pub(super) fn seal(&mut self) {
-        self.stamp = self.stamp.or_else(|| self.fingerprint().ok());
+        self.stamp = self.stamp.or_else(|| self.survey().ok());
     }
 
     /// Returns the copy if it is as it was sealed. Blocks.
     fn unseal(mut self) -> Option<Self> {
-        (self.stamp.take()? == self.fingerprint().ok()?).then_some(self)
+        (self.stamp.take()?.hash == self.survey().ok()?.hash).then_some(self)
     }
 
-    /// Removes what each backup writes anew, which has the secrets and the memory. Returns the sizes of the volumes and the images.
-    /// Blocks.
-    fn strip(&mut self) -> std::io::Result<[DiskUsage; 2]> {
-        self.seal();
+    /// Removes what each backup writes anew, which has the secrets and the memory. Blocks.
+    fn strip(&self) -> std::io::Result<()> {
         let trees = [self.pack(), self.files().join(STATE)];
         trees.iter().filter(|tree| tree.exists()).try_for_each(remove_tree)?;
-        Some(self.files().join(MANIFEST)).filter(|file| file.exists()).map_or(Ok(()), std::fs::remove_file)?;
-        Ok([VOLUMES, IMAGES].map(|part| measure_tree(&self.files().join(part))))
+        let manifest = self.files().join(MANIFEST);
+        if manifest.exists() {
+            std::fs::remove_file(manifest)?;
+        }
+        Ok(())
     }
 }
 
@@ -138,7 +149,14 @@ impl Backups {
     /// Keeps a copy for its group's next backup.
     pub(super) async fn keep_copy(&self, mut copy: LocalCopy) {
         let Some(leader) = copy.leader else { return };
-        if let Ok(([volumes, images], copy)) = blocking(move || Ok((copy.strip().map_err(local)?, copy))).await {
+        let stripped = blocking(move || {
+            copy.seal();
+            copy.strip().map_err(local)?;
+            Ok(copy)
+        });
+        if let Ok(copy) = stripped.await
+            && let Some(Stamp { sizes: [volumes, images], .. }) = copy.stamp
+        {
             let kept = KeptCopy { copy, size: volumes + images, volume_bytes: volumes.bytes, since: Instant::now() };
             self.copies.send_modify(|copies| drop(copies.insert(leader, kept)));
             self.evict_copies();

@@ -105,6 +105,24 @@ pub struct DockerRuntime {
 }
 
 impl DockerRuntime {
+    /// A backend that has not asked the engine anything, and so knows none of its directories.
+    fn new(docker: Docker, socket: PathBuf, config: Config) -> Self {
+        Self {
+            docker,
+            config,
+            root: PathBuf::new(),
+            store: Store::Engine,
+            store_root: PathBuf::new(),
+            cgroups: Arc::default(),
+            listing: Arc::new(Listing::new(socket)),
+            runtime_seen: Arc::default(),
+            shelter: Arc::default(),
+            repairs: Arc::default(),
+            copies: Arc::default(),
+            image_configs: Arc::default(),
+        }
+    }
+
     /// Finds the engine, and makes the mesh's network on this machine.
     ///
     /// # Errors
@@ -122,23 +140,8 @@ impl DockerRuntime {
         let (store, unfit) = (Store::of(&info), Unfit::of(&info));
         let store_root = store.root(&info);
         let root: PathBuf = info.docker_root_dir.unwrap_or_else(|| "/var/lib/docker".into()).into();
-        let (listing, shelter) =
-            (Arc::new(Listing::new(socket.clone())), Shelter::open(&root, &store_root, config.mesh).into());
-        let (cgroups, runtime_seen, repairs, copies, image_configs) = Default::default();
-        let runtime = Self {
-            docker,
-            config,
-            root,
-            store,
-            store_root,
-            cgroups,
-            listing,
-            runtime_seen,
-            shelter,
-            repairs,
-            copies,
-            image_configs,
-        };
+        let shelter = Shelter::open(&root, &store_root, config.mesh).into();
+        let runtime = Self { root, store, store_root, shelter, ..Self::new(docker, socket, config) };
         if let Some(unfit) = unfit
             && runtime.list(None, false).await?.is_empty()
         {

@@ -7,7 +7,7 @@ use godwit_dataplane::testing::RANGE;
 use godwit_dataplane::tunnel::Tunnel;
 use godwit_protocol::MeshId;
 
-use super::{DockerRuntime, Listing, Store};
+use super::DockerRuntime;
 use crate::blocking::TRANSFER;
 use crate::config::Config;
 
@@ -23,20 +23,5 @@ pub fn engine(socket: &Path) -> DockerRuntime {
         firewall: godwit_dataplane::Firewall::new(RANGE),
     };
     let docker = Docker::connect_with_unix(&socket.to_string_lossy(), TRANSFER.as_secs(), API_DEFAULT_VERSION).unwrap();
-    let (root, store_root, cgroups, runtime_seen, shelter, repairs, copies, image_configs) = Default::default();
-    let listing = Listing::new(socket.to_owned()).into();
-    DockerRuntime {
-        docker,
-        config,
-        root,
-        store: Store::Engine,
-        store_root,
-        cgroups,
-        listing,
-        runtime_seen,
-        shelter,
-        repairs,
-        copies,
-        image_configs,
-    }
+    DockerRuntime::new(docker, socket.to_owned(), config)
 }
